@@ -31,7 +31,7 @@ pub fn unpark_after_peaks(thread: Thread) {
     AFTER_PEAK.get_or_init(|| thread);
 }
 
-/// What all statements of a node may hold together.
+/// The memory budget that all statements of a node share.
 #[derive(Debug)]
 pub struct MemoryPool {
     used: AtomicUsize,
@@ -61,12 +61,12 @@ impl MemoryPool {
         })
     }
 
-    /// A part of this pool with a lower limit. What it lends is also taken from this one.
+    /// Creates a sub-pool with a lower limit. Memory that is borrowed from the sub-pool also counts against this pool.
     pub fn part(self: &Arc<Self>, limit: usize) -> Arc<MemoryPool> {
         MemoryPool::within(Some(self.clone()), self.claimant, limit)
     }
 
-    /// The part that all accounts of a claimant borrow from. It lends only as much as [`allowance`] permits.
+    /// Returns the sub-pool that all accounts of `claimant` borrow from. It lends only as much as [`allowance`] permits.
     pub fn share_of(self: &Arc<Self>, claimant: Claimant) -> Arc<MemoryPool> {
         if claimant == self.claimant {
             return self.clone();
@@ -114,7 +114,7 @@ impl MemoryPool {
         }
     }
 
-    /// Counts bytes that are held already, whatever the limit says.
+    /// Counts bytes that are already allocated against the pool, even if that exceeds its limit.
     pub(crate) fn lend(self: &Arc<Self>, bytes: usize) -> Loan {
         self.force(bytes);
         let pool = self.clone();
@@ -181,18 +181,19 @@ pub(crate) fn pool_exhausted() -> Failure {
     Failure::new(SqlState::OutOfMemory, "out of memory").with_detail(POOL_IS_FULL)
 }
 
-/// Whether a statement got 53200 within its own limit, so that it may succeed when others have ended.
+/// Whether a statement failed with 53200 because the shared pool was full, and not because of its own limit. It may succeed
+/// after other statements have ended.
 pub fn is_pool_exhausted(failure: &Failure) -> bool {
     failure.code() == SqlState::OutOfMemory && failure.detail() == Some(POOL_IS_FULL)
 }
 
 impl MemoryAccount {
-    /// `limit`: bytes that the owner may hold at a time.
+    /// Creates an account without a pool. Its owner may hold `limit` bytes at a time.
     pub fn new(limit: usize) -> MemoryAccount {
         MemoryAccount::over(None, limit)
     }
 
-    /// The account of one of many statements that share a pool.
+    /// Creates an account for one statement, which borrows from a shared pool.
     pub fn of(pool: Arc<MemoryPool>, limit: usize) -> MemoryAccount {
         MemoryAccount::over(Some(pool), limit)
     }
@@ -225,7 +226,7 @@ impl MemoryAccount {
             .with_hint("Fetch fewer rows at a time, or give the server more memory."))
     }
 
-    /// Charges bytes that are held already, whatever the limits say.
+    /// Charges bytes that are already allocated, even if that exceeds the limits.
     pub fn force(&self, bytes: usize) {
         let used = self.used.fetch_add(bytes, Ordering::Relaxed) + bytes;
         if let Some(pool) = &self.pool
@@ -254,7 +255,7 @@ impl MemoryAccount {
         taken
     }
 
-    /// Gives back what was charged before.
+    /// Releases bytes that were charged earlier.
     pub fn release(&self, bytes: usize) {
         let before = self.used.fetch_sub(bytes, Ordering::Relaxed);
         debug_assert!(before >= bytes, "released more than was charged");
@@ -282,7 +283,7 @@ impl MemoryAccount {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// On whose behalf the owner works.
+    /// The claimant whose share of the pool this account uses.
     pub fn claimant(&self) -> Claimant {
         (self.pool.as_ref()).map_or(Claimant::Superuser, |pool| pool.claimant)
     }
@@ -321,7 +322,7 @@ impl Charge {
         self.bytes
     }
 
-    /// Charges more; nothing is added when it fails.
+    /// Adds `bytes` to the charge. Adds nothing if it fails.
     pub fn add(&mut self, bytes: usize) -> Result<()> {
         self.account.charge(bytes)?;
         self.bytes += bytes;

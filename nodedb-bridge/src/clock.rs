@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use nodedb_types::CommitTs;
 
-/// Where time comes from. The server hands in the machine's clock, the simulation its own.
+/// A source of time. The server passes in the machine's clock, and the simulation a simulated one.
 pub trait TimeSource: Send + Sync {
     /// Milliseconds since the Unix epoch.
     fn unix_ms(&self) -> u64;
@@ -48,24 +48,25 @@ impl Clock {
         }
     }
 
-    /// Says whether the node follows another. A follower's new numbers are unique here, but are no timestamps.
+    /// Sets whether the node is a follower in a cluster. The numbers that a follower's clock generates are unique on this
+    /// node, but are not commit timestamps.
     pub fn set_following(&self, is_following: bool) {
         self.is_following.store(is_following, Ordering::SeqCst);
     }
 
-    /// A leader logs a timestamp that its clock will not pass, and the next leader begins above it. So a snapshot or a
-    /// stream's position that a client has seen is below all later commits, whatever the wall clocks say.
+    /// Sets the timestamp that the clock will not pass. A leader logs this ceiling, and the next leader starts above it. So
+    /// any snapshot or stream position that a client has seen is below all later commits, even if the wall clocks differ.
     pub fn set_ceiling(&self, ceiling: CommitTs) {
         self.ceiling.store(ceiling.0, Ordering::SeqCst);
     }
 
-    /// A timestamp above every one given before.
+    /// Returns a new timestamp that is greater than all earlier ones.
     pub fn next(&self) -> CommitTs {
         CommitTs(self.reserve(1).start)
     }
 
-    /// So many neighbouring numbers, at least one, that are above every one given before. The clock runs ahead of
-    /// the time while more than 65,536 are taken in a millisecond.
+    /// Reserves `count` consecutive timestamps that are greater than all earlier ones. `count` must be at least 1. The
+    /// clock runs ahead of the wall time while more than 65,536 are taken per millisecond.
     pub fn reserve(&self, count: u64) -> Range<u64> {
         debug_assert!(count > 0);
         let wall = CommitTs::at_unix_us(self.time.unix_us())
@@ -89,7 +90,7 @@ impl Clock {
         CommitTs(self.last.load(Ordering::SeqCst))
     }
 
-    /// Raises the clock above what a log holds; called at start.
+    /// Advances the clock to at least `seen`, a timestamp found in a log. Called at startup.
     pub fn observe(&self, seen: CommitTs) {
         self.last.fetch_max(seen.0, Ordering::SeqCst);
     }
@@ -99,7 +100,8 @@ impl Clock {
     }
 }
 
-/// One slot per reading thread; `u64::MAX` when it reads nothing.
+/// The oldest MVCC snapshot of each reading thread, in one slot per thread. A slot holds `u64::MAX` while its thread has no
+/// snapshot.
 pub struct Snapshots {
     slots: Box<[AtomicU64]>,
     clock: Arc<Clock>,
@@ -111,8 +113,8 @@ impl Snapshots {
         Arc::new(Snapshots { slots, clock })
     }
 
-    /// No statement reads below this: history at or below it may be trimmed. With no statement
-    /// running it is the clock itself.
+    /// Returns the oldest snapshot in use, or the clock's current value if no statement is running. History at or below it
+    /// may be trimmed.
     pub fn oldest(&self) -> CommitTs {
         let now = self.clock.now().0;
         let held = self.slots.iter().map(|s| s.load(Ordering::SeqCst)).min();
@@ -143,12 +145,12 @@ impl SlotState {
     }
 }
 
-/// A thread's end of its slot; clones share it.
+/// A thread's handle to its slot in [`Snapshots`]. Clones share the slot.
 #[derive(Clone)]
 pub struct SnapshotSlot(Rc<SlotState>);
 
 impl SnapshotSlot {
-    /// Begins a statement's read at the clock's present value.
+    /// Takes a snapshot for a statement at the clock's current value.
     pub fn acquire(&self) -> SnapshotGuard {
         let state = &self.0;
         let mut held = state.held.borrow_mut();

@@ -26,12 +26,12 @@ fn reserve_of(limit: usize) -> usize {
     (limit / 4).min(DESCRIPTOR_RESERVE_MAX)
 }
 
-/// The size of the reserve.
+/// The number of file descriptors that are reserved for the store and the cluster's own connections.
 pub fn reserve() -> usize {
     reserve_of(ffi::descriptor_limit())
 }
 
-/// The descriptors that the connections of clients may take.
+/// The number of file descriptors that client connections may use.
 pub fn for_connections() -> usize {
     let limit = ffi::descriptor_limit();
     limit - 2 * reserve_of(limit)
@@ -52,10 +52,10 @@ pub fn are_exhausted(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
-/// Connections whose clients have not shown who they are. Clones share them.
+/// The connections that have not authenticated yet. Clones share the same set.
 ///
-/// A new connection is never refused, or idle ones could lock everybody out. At the limit, the address that has the most
-/// loses its oldest.
+/// A new connection is never refused, because idle ones could then lock everybody out. At the limit, the oldest connection
+/// of the address with the most connections is evicted.
 #[derive(Clone, Default)]
 pub struct Openings(Arc<Mutex<State>>);
 
@@ -118,7 +118,8 @@ impl Openings {
 }
 
 impl Opening {
-    /// The client is known, so the connection cannot be evicted any more. False if that has just happened.
+    /// Marks the connection as authenticated, so that it can no longer be evicted. Returns false if it has just been
+    /// evicted.
     pub fn end(self) -> bool {
         self.remove()
     }

@@ -17,7 +17,7 @@ pub enum EventOp {
     Delete,
 }
 
-/// One row's change. A row is named by (surrogate, birth), so that subscribers hold no ids back.
+/// A change of one row. The pair (surrogate, birth) identifies the row, so subscribers do not delay the reuse of row ids.
 #[derive(Clone, PartialEq, Debug)]
 pub struct WriteEvent {
     pub collection: CollectionId,
@@ -45,11 +45,11 @@ pub struct EventBatch {
     pub part: u32,
     pub commit_ts: CommitTs,
     pub events: Vec<WriteEvent>,
-    /// The memory of its large rows.
+    /// The memory charge for the batch's large rows.
     pub memory: SharedCharge,
 }
 
-/// What a core sends: a batch, or word that batches were left out of the ring.
+/// A message from a core to the event plane: a batch, or a notice that batches did not fit into the ring.
 #[derive(Debug)]
 pub enum Emitted {
     Batch(EventBatch),

@@ -14,33 +14,34 @@ use nodedb_types::{DataType, Result};
 
 /// An expression over columns of one collection.
 pub trait BatchExpression: Send + Sync + Debug {
-    /// What it reads of each row; the batch holds these in this order.
+    /// The columns and fields that the expression reads, in the order in which the input batch holds them.
     fn inputs(&self) -> Vec<Input>;
 
     fn output(&self) -> DataType;
 
-    /// Whether a row takes a few nanoseconds, as comparisons and sums of numbers do. Cores then evaluate it
-    /// over larger batches.
+    /// Whether evaluating one row takes only a few nanoseconds, as for comparisons and sums of numbers. Cores then use
+    /// larger batches.
     fn is_light(&self) -> bool {
         false
     }
 
-    /// Of a condition: columns of whole numbers or times with bounds. It is true for no row whose value is
-    /// outside, or NULL.
+    /// The ranges to which a predicate restricts integer, date or timestamp columns. The predicate is never true for a row
+    /// whose value is NULL or outside the range.
     fn bounds(&self) -> &[Bounds] {
         &[]
     }
 
-    /// One value per row. Fails with the SQLSTATE of the first row that cannot be evaluated.
+    /// Evaluates the expression and returns one value per row. Fails with the SQLSTATE of the first row that cannot be
+    /// evaluated.
     fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef>;
 }
 
 /// A column of a collection, or a field of the documents in a column. It has the type of the column.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Input {
-    /// Position in the collection.
+    /// The column's position in the collection.
     pub column: usize,
-    /// Leads to the field. The rest of a document is not copied.
+    /// The path to a field of the document in the column. The rest of the document is not copied.
     pub path: Option<Arc<Path>>,
 }
 
@@ -61,36 +62,37 @@ impl Input {
     }
 }
 
-/// The least and the largest number that a column may have.
+/// The minimum and maximum value that a predicate allows for a column.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Bounds {
-    /// Position in the collection.
+    /// The column's position in the collection.
     pub column: usize,
-    /// Whole numbers as they are, days of dates, microseconds of timestamps, since 1970.
+    /// The lower bound: an integer's value, a date's days since 1970, or a timestamp's microseconds since 1970.
     pub least: i64,
     pub largest: i64,
 }
 
-/// A condition of stored rows.
+/// A predicate that is evaluated on rows in their stored encoding.
 pub trait RowTest: Send + Sync + Debug {
-    /// `row`: encoded by `nodedb_types::row`. Fails with the SQLSTATE of what cannot be evaluated.
+    /// Whether the predicate is true for `row`, which is encoded by `nodedb_types::row`. Fails with the SQLSTATE of the
+    /// evaluation error.
     fn holds(&self, row: &[u8]) -> Result<bool>;
 
     /// Positions of the columns that the condition reads.
     fn columns(&self) -> &[usize];
 }
 
-/// What a write by key does with the row it finds, under that key's lock.
+/// Computes how a write by key changes the existing row. It runs while the key is locked.
 pub trait RowRewrite: Send + Sync + Debug {
-    /// `current`: the stored row. `proposed`: the row that an `INSERT … ON CONFLICT` brought
-    /// (`excluded`). Both are encoded by `nodedb_types::row`.
+    /// Decides what happens to `current`, the stored row. `proposed` is the `excluded` row of an `INSERT … ON CONFLICT`.
+    /// Both are encoded by `nodedb_types::row`.
     fn rewrite(&self, current: &[u8], proposed: Option<&[u8]>) -> Result<Rewrite>;
 }
 
 /// The outcome of a [`RowRewrite`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rewrite {
-    /// The condition does not hold; nothing changes and no row counts.
+    /// The write's condition does not hold. The row stays unchanged and is not counted as affected.
     Keep,
     /// The new encoded row. Its key is that of the current row.
     Replace(Vec<u8>),

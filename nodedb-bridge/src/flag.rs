@@ -6,55 +6,56 @@
 
 use super::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 
-/// One side waits for work, the other brings it. The side that waits announces itself and looks
-/// once more for work before it waits; the side that brings work takes the announcement afterwards.
-/// One of them sees the other (Dekker's algorithm), so a wake is never lost.
+/// A flag that prevents lost wake-ups between a consumer and a producer. The consumer sets the flag and checks for work
+/// once more before it waits. The producer takes the flag after it has added work. At least one of them sees the other
+/// (Dekker's algorithm).
 #[derive(Debug, Default)]
 pub(crate) struct Waiting(AtomicBool);
 
 impl Waiting {
-    /// Announces the calling thread. It must look for work again before it waits.
+    /// Announces that the calling thread is about to wait. It must check for work again before it waits.
     pub(crate) fn announce(&self) {
         self.0.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
-    /// The calling thread waits no more.
+    /// Clears the flag, because the calling thread no longer waits.
     pub(crate) fn withdraw(&self) {
         self.0.store(false, Ordering::Relaxed);
     }
 
-    /// After work was brought: whether the caller has to wake the other side.
+    /// Clears the flag and returns whether the caller must wake the waiting thread. Call it after adding work.
     pub(crate) fn take(&self) -> bool {
         fence(Ordering::SeqCst);
         self.take_early()
     }
 
-    /// As [`Waiting::take`], before any work was brought. The caller takes it again afterwards.
+    /// Like [`Waiting::take`], but for use before work is added. The caller must call `take` again after adding it.
     pub(crate) fn take_early(&self) -> bool {
         // The load spares the other side's cache line while it does not wait.
         self.0.load(Ordering::Relaxed) && self.0.swap(false, Ordering::AcqRel)
     }
 }
 
-/// Whether something is in a queue of news, so that it is there at most once.
+/// A flag that says whether an item is in a notification queue, so that it is queued at most once.
 #[derive(Debug, Default)]
 pub(crate) struct Queued(AtomicBool);
 
 impl Queued {
-    /// After the news: whether the caller has to put it into the queue.
+    /// Marks the item as queued, and returns whether the caller must push it into the queue. Call it after publishing an
+    /// update.
     pub(crate) fn add(&self) -> bool {
         !self.0.swap(true, Ordering::AcqRel)
     }
 
-    /// Taken from the queue. All news that were added without queueing are visible afterwards,
-    /// which needs an exchange: a plain store would not order them.
+    /// Clears the flag after the item was popped from the queue. Updates that were published without queueing are visible
+    /// afterwards. That needs an atomic swap, because a plain store would not order them.
     pub(crate) fn remove(&self) {
         self.0.swap(false, Ordering::AcqRel);
     }
 }
 
-/// Counts down parts of one work, each done by a thread of its own.
+/// Counts the unfinished parts of a task, each of which runs on its own thread.
 #[derive(Debug)]
 pub(crate) struct Countdown(AtomicUsize);
 
@@ -63,7 +64,7 @@ impl Countdown {
         Countdown(AtomicUsize::new(parts))
     }
 
-    /// One part is done. True for the last, which sees what all the others did.
+    /// Marks one part as done. Returns true for the last part, whose thread then sees the writes of all the others.
     pub(crate) fn one_done(&self) -> bool {
         self.0.fetch_sub(1, Ordering::AcqRel) == 1
     }

@@ -9,19 +9,20 @@ use std::sync::Arc;
 
 use nodedb_types::{CollectionId, CommitTs, Failure, ShardId, SqlState};
 
-/// A command. Its outcome depends on the rows and on the time alone, since it may run several times.
+/// A command that reads and writes a few rows by key. Its result must depend only on the rows and the time, because it may
+/// run several times.
 pub trait KeyOperation: Send + Sync + Debug {
-    /// Gives the answer for the client.
+    /// Runs the operation and returns the answer for the client.
     fn run(&self, rows: &mut dyn KeyRows) -> Result<Box<[u8]>, Stop>;
 
-    /// The key of a row of the first table that it will read. A hint: the core loads the rows of
-    /// several key operations into the processor's cache at once.
+    /// The key of a row that the operation will read from its first table. This is a prefetch hint: the core loads the rows
+    /// of several operations into the processor's cache at once.
     fn first_key(&self) -> Option<&[u8]> {
         None
     }
 
-    /// Whether it may write more than `ROW_BYTES_MAX` even if the rows that it finds are small. A core then runs it on
-    /// another thread.
+    /// Whether the operation may write more than `ROW_BYTES_MAX` even if the rows that it reads are small. A core then runs
+    /// it on another thread.
     fn is_large(&self) -> bool {
         false
     }
@@ -30,9 +31,9 @@ pub trait KeyOperation: Send + Sync + Debug {
 /// Why a key operation has ended early.
 #[derive(Debug)]
 pub enum Stop {
-    /// Rows were not read yet. The operation runs again when they are.
+    /// The operation needs rows that are not loaded yet. It runs again when they are.
     Unread,
-    /// It answers, and nothing that it has written counts.
+    /// The operation returns this answer, and its writes are discarded.
     Refused(Box<[u8]>),
     /// The whole request fails.
     Failed(Failure),
@@ -46,7 +47,7 @@ impl From<Failure> for Stop {
 
 const NEEDS_TRANSACTION: &str = "a large row must be written in a transaction";
 
-/// Fails a request that commits by itself, if it has a large row: that may not fit one frame of the log.
+/// Returns the retryable error for an autocommit request that writes a large row, which may not fit into one WAL frame.
 pub fn needs_transaction() -> Failure {
     Failure::new(SqlState::SerializationFailure, NEEDS_TRANSACTION).retryable()
 }
@@ -59,15 +60,16 @@ pub fn asks_for_transaction(failure: &Failure) -> bool {
 /// A row that a key operation has read.
 #[derive(Debug, Clone)]
 pub struct KeyRow {
-    /// Encoded by `nodedb_types::row`.
+    /// The row, encoded by `nodedb_types::row`.
     pub row: Arc<[u8]>,
-    /// Another one with each commit that writes the row. 0: the request itself has written it.
+    /// The row's version, which changes with each commit that writes the row. It is 0 if the current request has written
+    /// the row.
     pub version: CommitTs,
-    /// Nobody else sees it any more.
+    /// Whether the row has expired, so that other readers no longer see it.
     pub is_expired: bool,
 }
 
-/// Most rows that a key operation can list. A core reads that many in one turn.
+/// The maximum number of rows that a key operation can list. A core reads that many in one turn.
 pub const LISTED_MAX: usize = 2048;
 
 /// A row with the bytes of its key.
@@ -75,7 +77,7 @@ pub type ListedRow = (Arc<[u8]>, KeyRow);
 
 /// The rows that a key operation works on. All of them are on one shard.
 pub trait KeyRows {
-    /// Microseconds since 1970.
+    /// The current time, in microseconds since 1970.
     fn now_us(&self) -> i64;
 
     /// Says which rows the operation will ask for, so that they are read together.
@@ -98,7 +100,8 @@ pub trait KeyRows {
 pub struct Run {
     pub collections: Arc<[CollectionId]>,
     pub operations: Vec<PlacedOperation>,
-    /// Answers need not be durable: a crash may lose what was written last. Reads see it all the same.
+    /// Whether the core may answer before the writes are durable. A crash may then lose the latest writes, although reads
+    /// have seen them.
     pub is_lazy: bool,
     /// The operations come from several clients. If the request fails without an effect, each
     /// client sends its own again.
@@ -107,7 +110,7 @@ pub struct Run {
 
 #[derive(Debug, Clone)]
 pub struct PlacedOperation {
-    /// Of all its rows.
+    /// The shard that holds all rows of the operation.
     pub shard: ShardId,
     pub operation: Arc<dyn KeyOperation>,
 }

@@ -41,7 +41,8 @@ thread_local! {
     static INLINE_NS: Cell<u64> = const { Cell::new(INLINE_NS_MAX) };
 }
 
-/// Runs a task whose scopes may take `factor` times as long as those of the thread's other tasks.
+/// Runs a task with a larger time budget. Its budget scopes may take `factor` times as long as those of the thread's other
+/// tasks.
 pub async fn with_longer_scopes<T>(factor: u64, task: impl Future<Output = T>) -> T {
     struct Restore(u64);
     impl Drop for Restore {
@@ -66,7 +67,7 @@ impl Stop {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Fails with 57014 once it is raised.
+    /// Fails with 57014 if the computation was told to stop.
     pub fn check(&self) -> Result<()> {
         match self.0.load(Ordering::Relaxed) {
             false => Ok(()),
@@ -78,7 +79,7 @@ impl Stop {
     }
 }
 
-/// Holds the scopes of one thread to their limits.
+/// Enforces the limits of the budget scopes that run on one thread.
 pub struct Supervisor {
     /// `None` on a thread that serves many statements, where a scope has a fixed amount of CPU time.
     stop: Option<Stop>,
@@ -98,12 +99,12 @@ fn stack_position() -> usize {
 }
 
 impl Supervisor {
-    /// Governs the calling thread while it works for one statement.
+    /// Enforces limits on the calling thread while it works for one statement.
     pub fn of_statement(stop: Stop, account: Arc<MemoryAccount>) -> Governed {
         Supervisor::govern(Some(stop), Box::new(move || account.clone()))
     }
 
-    /// Governs a worker or a core. `account` returns the account for one large scope.
+    /// Enforces limits on a worker or core thread. `account` returns the account to charge for one large budget scope.
     pub fn of_shared_thread(account: impl Fn() -> Arc<MemoryAccount> + 'static) -> Governed {
         Supervisor::govern(None, Box::new(account))
     }
@@ -181,7 +182,8 @@ impl Governor for Supervisor {
     }
 }
 
-/// The threads of one node. They end when all clones are dropped and their jobs have ended.
+/// A node's pool of threads for long computations. The threads end when all clones are dropped and their jobs have
+/// finished.
 #[derive(Clone)]
 pub struct Offload(Arc<Threads<()>>);
 
@@ -192,12 +194,12 @@ impl std::fmt::Debug for Offload {
 }
 
 impl Offload {
-    /// Starts the first thread.
+    /// Creates the pool and starts its first thread.
     pub fn new() -> std::io::Result<Offload> {
         Offload::named("offload", OFFLOAD_THREADS_MAX)
     }
 
-    /// Threads of their own for one kind of work.
+    /// Creates a separate pool of threads for one kind of work.
     pub fn named(name: &'static str, places: usize) -> std::io::Result<Offload> {
         let threads = Threads::new(threads::Config {
             name,
@@ -241,10 +243,10 @@ impl Offload {
     }
 }
 
-/// Computes on behalf of a client, for a task that does not have the client's session.
+/// Runs computations on behalf of a client, for a task that has no access to the client's session.
 #[derive(Clone, Debug)]
 pub struct Delegate {
-    /// `None` in a simulation, where the work runs in place.
+    /// The offload threads. `None` in a simulation, where the work runs on the calling thread.
     pub threads: Option<Arc<Offload>>,
     pub account: Arc<MemoryAccount>,
 }
@@ -274,7 +276,7 @@ fn broke_off<T>(_: oneshot::Canceled) -> Result<T> {
 }
 
 impl<T> Job<T> {
-    /// The result if it is there, for a core, which other threads cannot wake.
+    /// Returns the result if it is ready, without waiting. Cores poll this, because other threads cannot wake them.
     pub fn try_take(&mut self) -> Option<Result<T>> {
         let result = self.result.try_recv().transpose()?;
         Some(result.unwrap_or_else(broke_off))

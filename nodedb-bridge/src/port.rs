@@ -25,8 +25,8 @@ use crate::event::EventBatch;
 use crate::expression::RowTest;
 use crate::offload::Delegate;
 
-/// A place in the order of all events: (commit timestamp, shard, LSN), and within that the part,
-/// for a commit whose rows in one shard are read back in pieces.
+/// A position in the total order of events: (commit timestamp, shard, LSN, part). The part matters when the rows of a
+/// commit in one shard are read back in pieces.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct EventPosition {
     pub commit_ts: CommitTs,
@@ -36,7 +36,7 @@ pub struct EventPosition {
 }
 
 impl EventPosition {
-    /// Before every event of commits at or after `commit_ts`.
+    /// Returns the position just before all events of commits at or after `commit_ts`.
     pub fn at(commit_ts: CommitTs) -> EventPosition {
         EventPosition {
             commit_ts,
@@ -45,71 +45,71 @@ impl EventPosition {
     }
 }
 
-/// What is to be read back.
+/// A request to read committed changes back from the logs.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LogQuery {
     pub collection: CollectionId,
     /// The first event wanted. `None`: the oldest that is kept.
     pub from: Option<EventPosition>,
-    /// Nothing before this belongs to the stream, whatever is kept.
+    /// The start of the stream. Earlier commits are not returned, even if the log still has them.
     pub since: CommitTs,
-    /// Only commits below this, all of which are final: their cores have published that their
-    /// logs hold them.
+    /// Only commits below this timestamp are read. They are all final: their cores have published that the logs contain
+    /// them.
     pub before: CommitTs,
-    /// The read ends before this commit, if that is earlier: the table was changed there.
+    /// The commit at which the table was changed. The read ends before it, if it is earlier than `before`.
     pub until: CommitTs,
-    /// The newest bytes of log that are kept; what lies before them is gone for this reader.
+    /// The number of bytes at the end of the log that are retained. This reader treats older log as gone.
     pub retention_bytes: u64,
-    /// About how many bytes of rows one page may hold; it holds at least one record's.
+    /// The approximate maximum size of the rows in one page, in bytes. A page holds the rows of at least one log record.
     pub bytes_max: usize,
 }
 
-/// A piece of what was asked for, in the order of [`EventPosition`].
+/// One page of the result of a [`LogQuery`], in the order of [`EventPosition`].
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct LogPage {
     pub batches: Vec<EventBatch>,
-    /// Where to go on. `None`: everything that the query asks for has been read.
+    /// The position at which the next page starts. `None` if everything that the query asks for has been read.
     pub next: Option<EventPosition>,
     /// The oldest commit that is kept, at most [`LogQuery::before`].
     pub oldest: CommitTs,
-    /// The log is still being looked through and nothing was read yet: ask the same again.
+    /// Whether the caller must repeat the same query, because the log is still being searched and nothing was read yet.
     pub again: bool,
     /// Bytes of log that were read for this page, for limiting the rate.
     pub bytes_read: u64,
 }
 
-/// Reads committed changes back from the logs of all cores, old and present.
+/// Reads committed changes back from the logs of all cores, both former and current.
 ///
-/// Calls block for the time of the reading, so a thread of its own makes them. A page without
-/// batches that names where to go on is progress too.
+/// Calls block while they read, so they run on a dedicated thread. A page without batches is still progress if it has a
+/// next position.
 pub trait EventLog {
-    /// Errors: 55000 when `query.from` lies before what is kept, with the oldest position;
-    /// XX001, 58030 from the log.
+    /// Reads the next page of changes. Fails with 55000, naming the oldest position, if `query.from` is no longer retained.
+    /// Fails with XX001 or 58030 if the log cannot be read.
     fn page(&mut self, query: &LogQuery) -> Result<LogPage>;
 }
 
-/// Opens the log where it will be used. It is called when something is read for the first time,
-/// and again after a failure.
+/// A function that opens the event log on the thread that will use it. It is called before the first read, and again after
+/// a failure.
 pub type OpenEventLog = Box<dyn Fn() -> Result<Box<dyn EventLog>> + Send>;
 
 /// One change as a stream shows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StreamEvent {
     pub commit_ts: CommitTs,
-    /// Its number among the events of its table in this commit, from 1. Events that the reader does not see are counted, so
-    /// it does not depend on policies. 0 for a row of a snapshot.
+    /// The event's number among the events of its table in this commit, from 1. Events that are hidden from the reader also
+    /// count, so the number does not depend on policies. It is 0 for a row of a snapshot.
     pub ordinal: u32,
     /// `insert`, `update`, `delete`, or the name of a [`TableEvent`].
     pub op: &'static str,
     /// The key columns as a JSON object; for a row without a key, the hidden id as a number.
     /// `None` for a [`TableEvent`].
     pub key: Option<String>,
-    /// The whole row before, as canonical JSON; `None` for an insert.
+    /// The whole row before the change, as canonical JSON. `None` for an insert.
     pub before: Option<String>,
-    /// The whole row after; `None` for a delete.
+    /// The whole row after the change. `None` for a delete.
     pub after: Option<String>,
     pub actor: ActorId,
-    /// The memory of large rows.
+    /// The memory charge for the event's large rows.
     pub memory: SharedCharge,
 }
 
@@ -148,9 +148,9 @@ impl TableEvent {
 /// A stream's table between two schema changes, as one reader may see it.
 #[derive(Clone, Debug)]
 pub struct TableVersion {
-    /// Its first commit. It ends where the next version begins.
+    /// The first commit of this table version. The version ends where the next one begins.
     pub since: CommitTs,
-    /// The event of that commit; `None` at the beginning of the stream.
+    /// The table event of the commit that began this version. `None` at the beginning of the stream.
     pub event: Option<TableEvent>,
     /// The collection that held the rows, with the columns that it had.
     pub collection: Arc<Collection>,
@@ -158,42 +158,42 @@ pub struct TableVersion {
     pub columns: Arc<[usize]>,
     /// Fields that are removed from documents.
     pub hidden_fields: Arc<[String]>,
-    /// Rows that the reader sees; `None`: all. A row that becomes visible is shown as an insert,
-    /// one that becomes invisible as a delete.
+    /// The predicate for the rows that the reader may see. `None` allows all rows. A row that becomes visible is shown as
+    /// an insert, and one that becomes invisible as a delete.
     pub seen: Option<Arc<dyn RowTest>>,
 }
 
-/// How a stream is read.
+/// A request to read a change stream.
 #[derive(Clone, Debug)]
 pub struct StreamRequest {
-    /// Oldest first; at least one. The read does not go back before the first.
+    /// The versions of the table, oldest first. There is at least one, and the read does not go back before the first.
     pub versions: Vec<TableVersion>,
     /// Bytes of log that the stream keeps.
     pub retention_bytes: u64,
-    /// From this commit on, itself included. `None`: from the oldest that is kept.
+    /// The first commit to read, inclusive. `None` starts at the oldest commit that is retained.
     pub since: Option<CommitTs>,
-    /// Go on with what is committed later; otherwise the rows end with what was committed when
-    /// the read began.
+    /// Whether the read continues with later commits. Otherwise it ends with the last commit before the read began.
     pub follow: bool,
-    /// Evaluates the tests of the versions. The read counts for the claimant of its account.
+    /// Evaluates the row predicates of the table versions. The read counts against the claimant of this delegate's account.
     pub delegate: Delegate,
 }
 
-/// The event plane as control sees it.
+/// The interface through which the control plane reads change streams from the event plane.
 pub trait StreamReader: Send + Sync {
-    /// Begins a read; its errors come with the rows. 53300 when too many streams are being read,
-    /// 57P01 when the plane has stopped.
+    /// Starts reading a stream. Errors during the read arrive with the rows. Fails with 53300 if too many streams are being
+    /// read, and with 57P01 if the event plane has stopped.
     fn open(&self, request: StreamRequest) -> Result<StreamRows>;
 
-    /// Queues a request of a consumer, with the same errors. Dropping the receiver cancels it.
+    /// Queues a consumer's request. Dropping the receiver cancels it. Fails with 53300 or 57P01, as [`StreamReader::open`]
+    /// does.
     fn feed(&self, request: FeedRequest) -> Result<oneshot::Receiver<Result<FeedPage>>>;
 }
 
-/// What a consumer asks of the event plane.
+/// A consumer's request to the event plane.
 #[derive(Clone, Debug)]
 pub enum FeedRequest {
-    /// The next events of a collection below `until`, which lies above `from` and is at most the next timestamp. Fails
-    /// with 55000 if they are no longer in the log.
+    /// Reads the next events of a collection that are below `until`. `until` must be above `from`, and at most the next
+    /// timestamp. Fails with 55000 if the events are no longer in the log.
     Page {
         collection: CollectionId,
         from: EventPosition,
@@ -207,19 +207,19 @@ pub enum FeedRequest {
     },
 }
 
-/// Events as they are stored. A batch may also have events of other collections.
+/// A page of events in their stored form. A batch may also contain events of other collections.
 #[derive(Debug)]
 pub struct FeedPage {
     pub batches: Vec<Arc<EventBatch>>,
-    /// Where to go on.
+    /// The position at which the next page starts.
     pub next: EventPosition,
 }
 
 /// The event plane's end of a [`FeedRequest`].
 pub type FeedAnswer = oneshot::Sender<Result<FeedPage>>;
 
-/// Rows of a stream in commit order, in pieces of bounded size. The plane waits for the reader
-/// with one piece made ahead; dropping this ends the read.
+/// The rows of a change stream in commit order, in pieces of bounded size. The event plane prepares one piece ahead and
+/// then waits for the reader. Dropping this ends the read.
 pub struct StreamRows {
     pieces: mpsc::Receiver<StreamItem>,
     /// The end or a failure was seen.
@@ -236,16 +236,16 @@ enum StreamItem {
     End,
 }
 
-/// The plane's end of [`StreamRows`].
+/// The event plane's end of [`StreamRows`].
 pub struct StreamSender {
     pieces: mpsc::Sender<StreamItem>,
     end: Option<oneshot::Receiver<CommitTs>>,
 }
 
-/// Ready once the rows have been dropped.
+/// A future that completes when the reader drops its [`StreamRows`].
 pub struct ReaderGone(oneshot::Receiver<()>);
 
-/// Connects the two ends of a read.
+/// Creates the sending and the receiving end of a stream read.
 pub fn stream_rows() -> (StreamSender, ReaderGone, StreamRows) {
     let (tx, rx) = mpsc::channel(0);
     let (open, gone) = oneshot::channel();
@@ -274,13 +274,13 @@ impl StreamRows {
         }
     }
 
-    /// The next piece; `None` at the end of a read that does not follow. A failure is the last;
-    /// 57P01 when the plane stopped before the end.
+    /// Returns the next piece, or `None` at the end of a read that does not follow new commits. An error is always the last
+    /// item. It is 57P01 if the event plane stopped before the end.
     pub async fn next(&mut self) -> Option<Result<Vec<StreamEvent>>> {
         poll_fn(|cx| self.poll_next(cx)).await
     }
 
-    /// As [`StreamRows::next`].
+    /// The polling form of [`StreamRows::next`].
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Vec<StreamEvent>>>> {
         if self.over {
             return Poll::Ready(None);
@@ -321,12 +321,12 @@ impl StreamSender {
         std::future::pending().await
     }
 
-    /// Hands over a piece when there is room. False: the reader has gone.
+    /// Sends a piece as soon as there is room. Returns false if the reader has gone.
     pub async fn send(&mut self, piece: Result<Vec<StreamEvent>>) -> bool {
         self.put(StreamItem::Events(piece)).await
     }
 
-    /// Says that the read is over. Without it the reader sees a shutdown.
+    /// Signals the normal end of the read. Without this call, the reader sees a shutdown.
     pub async fn end(mut self) {
         self.put(StreamItem::End).await;
     }
@@ -345,7 +345,7 @@ impl Future for ReaderGone {
     }
 }
 
-/// What the event plane asks control to run.
+/// Work that the event plane asks the control plane to run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Work {
     /// One run of the built-in background job with this name.
@@ -355,7 +355,8 @@ pub enum Work {
 /// The outcome of submitted work. It is cancelled if the work panics or its worker ends.
 pub type Completion = oneshot::Receiver<Result<()>>;
 
-/// The control plane as the event plane sees it: the only way in which that plane causes writes.
+/// The interface through which the event plane runs work on the control plane. It is the only way for the event plane to
+/// cause writes.
 pub trait Submit: Send + Sync {
     /// Queues the work and returns at once. After `stop` is set, the work ends at its next transaction boundary.
     ///
@@ -363,39 +364,38 @@ pub trait Submit: Send + Sync {
     fn submit(&self, work: Work, stop: Arc<AtomicBool>) -> Result<Completion>;
 }
 
-/// Makes backups of this node. Calls block for the time of the copying, so a thread of its own makes
-/// them.
+/// Makes backups of this node. Calls block while they copy, so they run on a dedicated thread.
 pub trait Backups: Send + Sync {
-    /// Prepares a backup to a directory. From here on, until the backup is dropped, the files that it
-    /// needs stay. It ends early, with 57014, once `cancelled` is set.
+    /// Prepares a backup to a directory. The files that it needs are kept until the backup is dropped. It ends early with
+    /// 57014 once `cancelled` is set.
     ///
-    /// Errors: 22023 for a path that is relative or lies in the data directory; 55000 for a directory
-    /// that holds something else than an earlier backup of this node; 55006 when another backup is
-    /// being made.
+    /// Fails with 22023 for a path that is relative or lies in the data directory, with 55000 for a directory that holds
+    /// anything but an earlier backup of this node, and with 55006 while another backup is running.
     fn begin(&self, target: &Path, cancelled: Arc<AtomicBool>) -> Result<Box<dyn Backup>>;
 }
 
-/// A backup that is being made. Dropped before its end, it leaves the directory with the backup
-/// before it; the next one removes what this one has copied.
+/// A backup in progress. If it is dropped unfinished, the directory still holds the previous backup. The next backup
+/// removes the files that this one has copied.
 pub trait Backup: Send {
-    /// Whether it begins with the checkpoints of all shards. Then every core makes new ones next.
+    /// Whether the backup starts from checkpoints of all shards. If so, the next step is that every core writes new
+    /// checkpoints.
     fn needs_checkpoint(&self) -> bool;
 
-    /// Takes the checkpoints that there are now.
+    /// Takes the current checkpoints into the backup.
     fn take_checkpoint(&mut self) -> Result<()>;
 
     /// Copies everything up to a commit that every core has logged, and completes the backup.
     fn copy(&mut self, until: CommitTs) -> Result<BackupReport>;
 }
 
-/// What a backup has done.
+/// The summary of a finished backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BackupReport {
-    /// The last commit in it.
+    /// The last commit in the backup.
     pub until: CommitTs,
-    /// The first moment that it can be restored to.
+    /// The earliest point that the backup can be restored to.
     pub since: CommitTs,
-    /// Bytes that were copied by this one.
+    /// The bytes that this backup has copied.
     pub copied_bytes: u64,
     /// Bytes of the whole directory.
     pub bytes: u64,

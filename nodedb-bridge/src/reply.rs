@@ -36,33 +36,33 @@ use crate::wake::Wake;
 /// One message of a reply.
 #[derive(Debug)]
 pub enum Frame {
-    /// Rows, at most `FRAME_BYTES_MAX` or one row.
+    /// A batch of rows. It has at most `FRAME_BYTES_MAX` bytes, unless it is a single row.
     Batch(RecordBatch),
     /// One row of the columns asked for, encoded by `nodedb_types::row`.
     Row(Box<[u8]>),
     /// The size of a set.
     Count(u64),
-    /// Rows that a write changed.
+    /// The number of rows that a write has changed.
     Written(u64),
     /// The answers of key operations, in their order.
     Answers(Vec<Box<[u8]>>),
-    /// A shard group's part of the statistics that scores need.
+    /// The statistics that BM25 scores need, for the shards of one core.
     Statistics(TextStatistics),
-    /// A participant is ready to commit; it will not vote again. `chunks`: what it has logged of the
-    /// transaction under numbers of its own.
+    /// A participant's final vote that it is ready to commit. `chunks` are the separate ids under which it has logged
+    /// chunks of the transaction.
     Vote {
         prepare_ts: CommitTs,
         chunks: Box<[TxnId]>,
     },
     /// The answer to a Prepare that has committed the transaction.
     Committed(CommitTs),
-    /// For each row that was to be locked.
+    /// The result for each row of a lock request.
     Locked(Vec<Locked>),
     /// Transactions that wait for one another's locks.
     Waits(Vec<LockWait>),
-    /// Free text about a core, such as its state after recovery.
+    /// A report on the core, such as its state after recovery.
     Report(Box<CoreReport>),
-    /// How far a long work has come: done and total units.
+    /// The progress of a long operation, in finished and total units.
     Progress { done: u64, total: u64 },
     /// The last frame of a stream that succeeded.
     End(Option<Box<ScanReport>>),
@@ -70,7 +70,7 @@ pub enum Frame {
     Failed(Failure),
 }
 
-/// Shared by both ends and by the doorbell.
+/// The state of a reply stream that its two ends and the doorbell share.
 pub struct Header {
     cancelled: AtomicBool,
     writer_gone: AtomicBool,
@@ -93,7 +93,7 @@ impl Header {
     }
 }
 
-/// Streams that one task reads and that are of no use to it before the last has ended.
+/// A group of reply streams that one task reads, and that it cannot use until all of them have ended.
 pub struct Gathering {
     /// Streams that have not ended.
     left: Countdown,
@@ -101,7 +101,7 @@ pub struct Gathering {
 }
 
 impl Gathering {
-    /// Of exactly so many streams.
+    /// Creates a group for exactly `streams` streams.
     pub fn new(streams: usize) -> Arc<Gathering> {
         Arc::new(Gathering {
             left: Countdown::new(streams),
@@ -110,8 +110,8 @@ impl Gathering {
     }
 }
 
-/// Opens a stream of `credits` frames towards the core that sleeps on `core`, for a reader on
-/// worker `worker`. The streams of a `gathering` are read by one task.
+/// Opens a reply stream with room for `credits` frames. `core` wakes the writing core, and `worker` is the reader's worker.
+/// All streams of a `gathering` are read by one task.
 pub fn open(
     credits: usize,
     worker: u16,
@@ -147,7 +147,7 @@ pub fn open(
     )
 }
 
-/// The core's end.
+/// The core's end of a reply stream.
 pub struct ReplyWriter {
     ring: rtrb::Producer<(Frame, Option<Loan>)>,
     header: Arc<Header>,
@@ -161,12 +161,12 @@ pub struct ReplyWriter {
     offered: Option<Loan>,
 }
 
-/// What becomes of a frame that was sent.
+/// Whether the reader must be notified of a frame that was just sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sent {
-    /// The reader is to be told of it through the [`Doorbell`] of [`ReplyWriter::worker`].
+    /// The reader must be notified through the [`Doorbell`] of [`ReplyWriter::worker`].
     News,
-    /// It is told with a later one.
+    /// The reader needs no notification yet. It is notified with a later frame.
     Quietly,
 }
 
@@ -179,8 +179,8 @@ impl ReplyWriter {
         reader._meter = self.meter.clone();
     }
 
-    /// Puts a frame into the stream, or gives it back when there is no credit. The caller then
-    /// tries again after the core's wake; the reader rings it when it has taken a frame.
+    /// Sends a frame, or returns it to the caller if there is no credit. The caller then retries after the core is woken,
+    /// which the reader does when it takes a frame.
     // The frame is handed back, and boxing it would cost every send an allocation.
     #[allow(clippy::result_large_err)]
     pub fn try_send(&mut self, frame: Frame) -> Result<Sent, Frame> {
@@ -208,12 +208,13 @@ impl ReplyWriter {
         }
     }
 
-    /// The last frame has been sent: the reader need not be told that the writer goes.
+    /// Whether the last frame has been sent. The reader then needs no notification when the writer is dropped.
     pub fn has_ended(&self) -> bool {
         self.ended
     }
 
-    /// Nothing more will be sent. Where no last frame was, the reader is to be told afterwards.
+    /// Marks the writer as gone, so that nothing more is sent. If no last frame was sent, the caller must notify the reader
+    /// afterwards.
     pub fn leave(&mut self) {
         if std::mem::replace(&mut self.left, true) {
             return;
@@ -247,13 +248,13 @@ impl ReplyWriter {
         self.header.gathering.is_none() && self.ring.slots() < self.ring.buffer().capacity()
     }
 
-    /// Whether the reader has waited for a frame since the last probe. If so, it is to be woken through the doorbell:
-    /// it then answers the next probe, unless it is busy with something else.
+    /// Whether the reader has waited for a frame since the last probe. If so, the caller must wake it through the doorbell.
+    /// The reader then answers the next probe, unless it is busy with something else.
     pub fn probe(&self) -> bool {
         self.header.gathering.is_some() || !self.header.is_probed.swap(true, Ordering::Relaxed)
     }
 
-    /// The reader has gone; the work may stop.
+    /// Whether the reader has gone, so that the work may stop.
     pub fn is_cancelled(&self) -> bool {
         self.header.cancelled.load(Ordering::Relaxed)
     }
@@ -274,7 +275,7 @@ impl Drop for ReplyWriter {
     }
 }
 
-/// The reader's end: `Send`, so that it moves with its task.
+/// The reader's end of a reply stream. It is `Send`, so it can move with its task.
 pub struct ReplyReader {
     ring: rtrb::Consumer<(Frame, Option<Loan>)>,
     header: Arc<Header>,
@@ -304,7 +305,7 @@ impl ReplyReader {
         }
     }
 
-    /// A frame that is there already.
+    /// Returns the next frame if one has arrived, without waiting.
     pub fn take(&mut self) -> Option<Frame> {
         let (frame, _) = self.ring.pop().ok()?;
         if self.header.writer_waits.take() {
@@ -343,7 +344,7 @@ impl Doorbell {
         }
     }
 
-    /// Wakes the worker if anything was queued since the last call: once per batch. Returns whether it was.
+    /// Wakes the worker if any stream was queued since the last call, so once per batch. Returns whether it did.
     pub fn ring(&mut self) -> bool {
         let has_news = std::mem::take(&mut self.rung);
         if has_news {
@@ -353,14 +354,14 @@ impl Doorbell {
     }
 }
 
-/// A worker's end: wakes the readers of its streams.
+/// A worker's end of the doorbell rings. It wakes the readers of the worker's streams.
 pub struct Pump {
     rings: Vec<rtrb::Consumer<Arc<Header>>>,
     wake: Arc<Wake>,
 }
 
 impl Pump {
-    /// Wakes every reader whose stream has news; gives their number.
+    /// Wakes every reader whose stream has new frames, and returns how many it woke.
     pub fn run(&mut self) -> usize {
         let mut woken = 0;
         for ring in &mut self.rings {
@@ -373,13 +374,13 @@ impl Pump {
         woken
     }
 
-    /// What the worker sleeps on.
+    /// The wake-up handle that the worker sleeps on.
     pub fn wake(&self) -> &Arc<Wake> {
         &self.wake
     }
 }
 
-/// Makes the pump of one worker and the doorbells of `cores` cores towards it.
+/// Creates the pump of one worker, and a doorbell to it for each of `cores` cores.
 pub(crate) fn doorbells(
     cores: usize,
     streams_max: usize,

@@ -11,25 +11,26 @@ pub struct CoreReport {
     /// Collections that the core's shards know, with their schema.
     pub collections: Vec<Arc<Collection>>,
     pub indexes: Vec<Arc<Index>>,
-    /// What bytes of log the core's shards keep for the streams of a user collection, `None` where
-    /// they emit nothing; one entry when they agree.
+    /// The bytes of log that the core's shards retain for the streams of each user collection, or `None` if they emit no
+    /// events. A collection has a single entry if all shards agree.
     pub emitting: Vec<(CollectionId, Option<NonZeroU64>)>,
     /// The node's tables that are set aside. Their definition on the core may be a placeholder.
     pub set_aside: Vec<CollectionId>,
     /// Live rows of user collections.
     pub rows: u64,
-    /// Turns by CPU time: counts of turns up to 100, 250, 500, 1000, 2000 microseconds, and longer.
+    /// A histogram of turns by CPU time. The buckets are up to 100, 250, 500, 1000 and 2000 microseconds, and longer.
     pub turns_cpu: [u64; 6],
-    /// The same by wall time.
+    /// A histogram of turns by wall time, with the same buckets as `turns_cpu`.
     pub turns_wall: [u64; 6],
-    /// CPU time and wall time of all turns, nanoseconds.
+    /// The total CPU time of all turns, in nanoseconds.
     pub turns_cpu_ns: u64,
     pub turns_wall_ns: u64,
-    /// Bytes of log that exist: what a restart reads, what streams keep, and what is prepared.
+    /// The size of the existing WAL segments in bytes. It covers the log that a restart reads, the log that streams retain,
+    /// and segments prepared in advance.
     pub wal_bytes: u64,
-    /// Commits in one shard that found the event ring full: streams read them from the log.
+    /// The number of commits, counted per shard, that found the event ring full. Streams read them from the log instead.
     pub events_left_to_log: u64,
-    /// Bytes of memory by what they are for.
+    /// The core's memory use, by purpose.
     pub memory: MemoryReport,
     pub pages: PageReport,
     pub checkpoints: CheckpointReport,
@@ -37,44 +38,44 @@ pub struct CoreReport {
     pub read_only: Option<nodedb_types::Failure>,
 }
 
-/// Bytes of memory of a core, by owner. What was dropped from memory is not among them.
+/// A core's memory use in bytes, by component. Evicted data is not counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MemoryReport {
-    /// Versions of rows.
+    /// The bytes used by row versions.
     pub rows: u64,
-    /// Keys and locations of rows.
+    /// The bytes used by the keys and locations of rows.
     pub keys: u64,
-    /// Indexes.
+    /// The bytes used by indexes.
     pub indexes: u64,
 }
 
-/// Rows and pages of indexes, which checkpoints write and which need not all be in memory.
+/// Statistics of a core's buffer pool. It caches pages of rows and indexes, which checkpoints write to disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PageReport {
-    /// Bytes of them in memory.
+    /// The bytes of pages in memory.
     pub bytes: u64,
-    /// Bytes of those that no checkpoint has written yet, which therefore stay.
+    /// The bytes of dirty pages. They stay in memory until a checkpoint writes them.
     pub unwritten_bytes: u64,
-    /// Bytes of them that there is memory for.
+    /// The capacity of the buffer pool, in bytes.
     pub bytes_max: u64,
-    /// Read back from the shards' files since the start.
+    /// The number of pages read from the shards' files since startup.
     pub read: u64,
-    /// Dropped from memory since the start.
+    /// The number of pages evicted since startup.
     pub evicted: u64,
 }
 
-/// Checkpoints of a core's shards since the start.
+/// Statistics of the checkpoints of a core's shards since startup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CheckpointReport {
-    /// Checkpoints of single shards that ended.
+    /// The number of finished checkpoints, counted per shard.
     pub ended: u64,
-    /// Rounds over the shards that were put off, for want of space.
+    /// The number of checkpoint rounds that were postponed for lack of space.
     pub abandoned: u64,
-    /// Bytes written by them.
+    /// The bytes that checkpoints have written.
     pub written_bytes: u64,
-    /// Bytes of the shards' files, and how many of those are free for the next ones.
+    /// The total size of the shards' files in bytes, including the space that is free for later checkpoints.
     pub store_bytes: u64,
     pub store_free_bytes: u64,
-    /// What a start would spend on applying the log, estimated, microseconds.
+    /// The estimated time that a restart would spend replaying the log, in microseconds.
     pub replay_us: u64,
 }

@@ -14,27 +14,28 @@ use crate::plan::{
 use crate::reply::ReplyWriter;
 use crate::trace::Parent;
 
-/// What all requests of one statement share.
+/// The context that all requests of one statement share.
 #[derive(Debug)]
 pub struct Statement {
     pub session: SessionId,
     pub actor: ActorId,
-    /// Set if it is traced.
+    /// The parent span, if the statement is traced.
     pub trace: Option<Arc<Parent>>,
-    /// In nanoseconds of `TimeSource::monotonic_ns`; later the work is dropped with 57014.
+    /// The deadline, in nanoseconds of `TimeSource::monotonic_ns`. After it, the work is cancelled with 57014.
     pub deadline_ns: Option<u64>,
-    /// The statement reads as of this; writes by key read the newest.
+    /// The MVCC snapshot at which the statement reads. Writes by key read the newest version instead.
     pub snapshot: CommitTs,
-    /// Collections it names, each with the schema version it was planned for. A core refuses
-    /// with 40001 (retry) when one of them has changed, and control plans again.
+    /// The collections that the statement names, each with the schema version that it was planned for. If one has changed,
+    /// a core fails with a retryable 40001, and control plans again.
     pub schema_versions: Arc<[(CollectionId, SchemaVersion)]>,
     pub account: Arc<MemoryAccount>,
-    /// The open transaction that it belongs to. Reads see what that has written; writes stay with it.
+    /// The open transaction that the statement belongs to. Reads see the transaction's own writes, and new writes become
+    /// part of it.
     pub transaction_ref: Option<Arc<TransactionRef>>,
 }
 
 impl Statement {
-    /// It is about to commit at this timestamp.
+    /// Records in the trace, if there is one, that the statement is about to commit at this timestamp.
     pub fn note_commit(&self, commit_ts: CommitTs) {
         if let Some(trace) = &self.trace {
             trace.note_commit(commit_ts);
@@ -48,60 +49,63 @@ pub struct Request {
     pub reply: ReplyWriter,
 }
 
-/// What a core can be asked to do. The comment names the frames before `End`.
+/// An operation that control requests from a core. Each variant's comment names the reply frames that precede `End`.
 #[derive(Debug)]
 pub enum Op {
-    /// `Batch*`.
+    /// Reads rows by key. Replies with any number of `Batch` frames.
     Get(Get),
-    /// `Row` if there is one.
+    /// Reads one row by key. Replies with `Row` if the row exists.
     GetRow(GetRow),
-    /// `Batch*` if rows are to be returned, then `Written`.
+    /// Writes rows by key. Replies with `Batch` frames if rows are to be returned, and then with `Written`.
     Write(WriteBatch),
-    /// `Answers`.
+    /// Runs key operations. Replies with `Answers`.
     Run(Run),
-    /// `Answers` of key operations that only read, as of the statement's snapshot.
+    /// Runs read-only key operations at the statement's snapshot. Replies with `Answers`.
     Look(Run),
-    /// `Batch*` or `Count`.
+    /// Runs a set query. Replies with `Batch` frames or with `Count`.
     Query(Arc<SetQuery>),
-    /// The first round of a ranking by text: `Statistics` over this core's shards.
+    /// Runs the first round of a text ranking. Replies with the `Statistics` of this core's shards.
     RankStatistics {
         collection: CollectionId,
         index: nodedb_types::IndexId,
         rank: IndexRank,
     },
-    /// Nothing.
+    /// Stages rows for a transaction. Replies only with `End`.
     Stage(StageRows),
-    /// Nothing.
+    /// Adds rows of a bulk load to a transaction. Replies only with `End`.
     Load(LoadRows),
-    /// `Locked`.
+    /// Locks rows. Replies with `Locked`.
     Lock(LockRows),
-    /// Nothing.
+    /// Rolls back statements of an open transaction. Replies only with `End`.
     Undo(Undo),
-    /// `Waits`.
+    /// Lists the transactions that wait for locks. Replies with `Waits`.
     Waits,
-    /// `Vote`, or `Written` where an open transaction is committed at once.
+    /// Prepares a transaction. Replies with `Vote`, or with `Committed` if an open transaction is committed at once.
     Prepare(Prepare),
-    /// Nothing.
+    /// Validates the reads of a serializable transaction. Replies only with `End`.
     Validate(Validate),
-    /// Nothing: the decision is durable.
+    /// Logs the decision to commit. Replies only with `End`, once the decision is durable.
     CommitDecision(CommitDecision),
-    /// Nothing: logged, applied, and durable.
+    /// Ends a transaction on this core. Replies only with `End`, once the outcome is logged, applied and durable.
     Finish(Finish),
-    /// `Progress*` for a build; durable at the end.
+    /// Runs a step of a schema change. An index build replies with `Progress` frames. The step is durable when `End`
+    /// arrives.
     Schema(SchemaStep),
-    /// `CHECK COLLECTION` over this core's shards: `Batch*` of findings, with columns
-    /// `shard int4, index text, problem text`; none when all is well.
+    /// Runs `CHECK COLLECTION` on this core's shards. Replies with `Batch` frames of findings, with the columns `shard
+    /// int4, index text, problem text`. There are none if all is well.
     Check { collection: CollectionId },
-    /// `Report`.
+    /// Asks for the core's state. Replies with `Report`.
     Report,
-    /// Nothing: each shard of the core has a checkpoint that was begun after the request.
+    /// Checkpoints the core's shards. Replies only with `End`, once each shard has a checkpoint that began after the
+    /// request.
     Checkpoint,
-    /// Nothing: every commit up to this one is in the core's log, whose end is published.
+    /// Waits until every commit up to `until` is in the core's log, and the end of that log is published. Replies only with
+    /// `End`.
     WaitLogged { until: CommitTs },
 }
 
 impl Op {
-    /// For traces.
+    /// The operation's name in traces.
     pub fn name(&self) -> &'static str {
         match self {
             Op::Get(_) | Op::GetRow(_) => "get",
@@ -126,7 +130,7 @@ impl Op {
         }
     }
 
-    /// The one collection whose rows it reads or writes for a transaction.
+    /// The collection whose rows the operation reads or writes for a transaction, if there is exactly one.
     pub fn collection(&self) -> Option<CollectionId> {
         match self {
             Op::Get(get) => Some(get.collection),

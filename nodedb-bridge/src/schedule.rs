@@ -44,17 +44,17 @@ const BULK_NICE: i32 = 15;
 /// The highest of Linux' nice values.
 const NICE_MAX: i32 = 19;
 
-/// The calling thread runs soon after it is woken.
+/// Gives the calling thread a short time slice, so that it runs soon after it is woken.
 pub fn prompt() {
     change(|attributes| attributes.sched_runtime = PROMPT_SLICE_NS);
 }
 
-/// The calling thread is interrupted by prompt ones, and may yield.
+/// Gives the calling thread the time slice of a core. Threads that have called [`prompt`] preempt it, and it may yield.
 pub fn steady() {
     change(|attributes| attributes.sched_runtime = STEADY_SLICE_NS);
 }
 
-/// The calling thread, and those that it starts, leave the processors to others; it must not yield.
+/// Lowers the priority of the calling thread and of the threads that it starts. The thread must not yield afterwards.
 pub fn low_priority() {
     lower(LOW_NICE, LOW_SLICE_NS);
 }
@@ -86,7 +86,7 @@ pub fn thread_cpu_ns() -> u64 {
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
-/// A thread of this process as the system names it, never 0.
+/// The operating system's id of a thread of this process. It is never 0.
 pub type ThreadId = i32;
 
 pub fn this_thread() -> ThreadId {
@@ -100,8 +100,8 @@ pub fn here() -> Option<usize> {
     usize::try_from(unsafe { libc::sched_getcpu() }).ok()
 }
 
-/// The processors that the calling thread may run on, ascending; none where the system does not
-/// tell.
+/// Returns the processors that the calling thread may run on, in ascending order. The list is empty if the system does not
+/// report them.
 pub fn processors() -> Vec<usize> {
     let mut set = no_processors();
     let size = size_of::<libc::cpu_set_t>();
@@ -115,7 +115,7 @@ pub fn processors() -> Vec<usize> {
     }
 }
 
-/// From now on the thread runs on these processors only.
+/// Pins a thread to these processors.
 pub fn keep(thread: ThreadId, processors: &[usize]) {
     let mut set = no_processors();
     for cpu in processors {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use nodedb_types::limits::SET_ASIDE_LISTED_MAX;
 use nodedb_types::{CollectionId, ShardId};
 
-/// Shared by the cores and the Raft thread.
+/// The tables that are set aside because a shard cannot use them. The cores and the Raft thread share the list.
 pub struct SetAsideList {
     /// A collection above 16 bits of its shard, or 0.
     slots: Box<[AtomicU64]>,
@@ -32,7 +32,7 @@ impl Default for SetAsideList {
 }
 
 impl SetAsideList {
-    /// Enters a user's table in one shard. Only the core of that shard calls it.
+    /// Records that a user table is set aside in one shard. Only the core of that shard calls this.
     pub fn add(&self, collection: CollectionId, shard: ShardId) {
         let entry = pack(collection, shard);
         let takes = |slot: &AtomicU64| slot.compare_exchange(0, entry, SeqCst, SeqCst).is_ok();
@@ -50,7 +50,7 @@ impl SetAsideList {
         }
     }
 
-    /// The tables, once for each shard that has set them aside.
+    /// Returns the tables that are set aside, once for each shard that has set them aside.
     pub fn collections(&self) -> impl Iterator<Item = CollectionId> {
         let entries = self.slots[..self.used.load(SeqCst)].iter();
         let entries = entries

@@ -20,7 +20,7 @@ use nodedb_types::RoleId;
 use nodedb_types::limits::{SHARE_OF_FREE_MAX, SUPERUSER_SHARE};
 use nodedb_types::role::{Right, Role};
 
-/// On whose behalf a resource is used.
+/// The party whose fair share of a resource is charged for its use.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Claimant {
     /// All superusers, and the node's own work.
@@ -39,7 +39,8 @@ impl Claimant {
         }
     }
 
-    /// IPv6 addresses count by their first 64 bits, because one machine can use all addresses of such a network.
+    /// Returns the claimant for a client address. IPv6 addresses are grouped by their first 64 bits, because one machine
+    /// can use all addresses of such a network.
     pub fn of_address(address: IpAddr) -> Claimant {
         Claimant::Address(match address.to_canonical() {
             IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64).into(),
@@ -48,7 +49,8 @@ impl Claimant {
     }
 }
 
-/// How much more `claimant` may take of `capacity`, of which it holds `own` and all together hold `total`.
+/// Returns how much more of `capacity` the claimant may take. `own` is the amount that it holds, and `total` the amount
+/// that all claimants hold.
 pub fn allowance(claimant: Claimant, capacity: usize, total: usize, own: usize) -> usize {
     if claimant == Claimant::Superuser {
         return capacity.saturating_sub(total);
@@ -100,7 +102,7 @@ impl Holdings {
 #[derive(Clone, Default, Debug)]
 pub struct Shares(Arc<Mutex<Holdings>>);
 
-/// One unit of a resource, until this is dropped.
+/// A permit for one unit of a resource. Dropping it releases the unit.
 #[derive(Debug)]
 pub struct Permit {
     shares: Shares,
@@ -108,7 +110,7 @@ pub struct Permit {
 }
 
 impl Shares {
-    /// Takes one of `capacity` units. `None` if the claimant has its share.
+    /// Takes one of `capacity` units. Returns `None` if the claimant has used up its share.
     pub fn take(&self, claimant: Claimant, capacity: usize) -> Option<Permit> {
         let mut held = lock(&self.0);
         held.allows(claimant, capacity).then(|| {
@@ -130,7 +132,7 @@ impl Drop for Permit {
     }
 }
 
-/// The detail of a failure at a limit that is divided into shares.
+/// Returns the error detail for exceeding a limit that is divided into fair shares.
 pub fn exceeded(capacity: usize) -> String {
     format!("At most {capacity} are allowed at a time, and one role gets only its share of them.")
 }

@@ -22,11 +22,11 @@ use crate::{ffi, schedule};
 /// How long a thread waits for its next job before it ends. The last one stays.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// `S` is what each thread keeps between its jobs.
+/// The configuration of a thread pool. `S` is the state that each thread keeps between its jobs.
 pub struct Config<S> {
     pub name: &'static str,
     pub places: usize,
-    /// A thread ends after its job if so many are idle.
+    /// The maximum number of idle threads. A thread exits after its job if this many are already idle.
     pub idle_max: usize,
     pub local: fn() -> io::Result<S>,
 }
@@ -62,7 +62,7 @@ trait Scheduler: Send + Sync {
     fn occupy(&self, claimant: Claimant);
 }
 
-/// Dropping it removes a job that still waits for a place.
+/// A handle to a submitted job. Dropping it removes the job if it is still queued.
 pub struct Ticket(Option<(Arc<dyn Scheduler>, Claimant, u64)>);
 
 impl Drop for Ticket {
@@ -73,7 +73,7 @@ impl Drop for Ticket {
     }
 }
 
-/// The place of the job that the calling thread runs.
+/// The slot in the thread pool that a running job occupies.
 #[derive(Clone)]
 pub struct Place {
     pool: Arc<dyn Scheduler>,
@@ -81,12 +81,13 @@ pub struct Place {
     absences: Arc<AtomicUsize>,
 }
 
-/// A job is away from its place until this is dropped. Then it has the place again at once, even beyond its share.
+/// A guard during which a job has given up its slot in the pool. When it is dropped, the job gets the slot back at once,
+/// even beyond its fair share.
 pub struct Absence(Place);
 
 impl Place {
-    /// Leaves the place to another job, while this one waits for something that may need a place itself. The caller
-    /// limits the number of such jobs.
+    /// Releases the job's slot while the job waits for something that may need a slot itself. The caller must limit the
+    /// number of such jobs.
     pub fn step_aside(&self) -> Absence {
         if self.absences.fetch_add(1, Ordering::Relaxed) == 0 {
             self.pool.vacate(self.claimant);
@@ -147,7 +148,7 @@ impl<S> State<S> {
 }
 
 impl<S: Send + 'static> Threads<S> {
-    /// Starts the first thread.
+    /// Creates the pool and starts its first thread.
     pub fn new(config: Config<S>) -> io::Result<Threads<S>> {
         let pool = Arc::new(Pool {
             config,
@@ -167,7 +168,8 @@ impl<S: Send + 'static> Threads<S> {
         Ok(Threads(pool))
     }
 
-    /// Runs `work` when its claimant has a place. `None` if too many of the claimant's jobs wait.
+    /// Runs `work` as soon as the claimant gets a slot in the pool. Returns `None` if the claimant has too many queued
+    /// jobs.
     pub fn submit(
         &self,
         claimant: Claimant,
@@ -194,7 +196,7 @@ impl<S: Send + 'static> Threads<S> {
         Some(Ticket(Some((pool.clone(), claimant, number))))
     }
 
-    /// Drops a value on one of the threads, or here if there is no place.
+    /// Drops a value on one of the pool's threads, or on the calling thread if no slot is free.
     pub fn discard(&self, value: impl Send + 'static) {
         drop(self.submit(Claimant::Superuser, move |_, _| drop(value)));
     }

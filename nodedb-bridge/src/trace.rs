@@ -21,10 +21,10 @@ use crate::clock::TimeSource;
 
 /// Spans that wait for the exporter, and commits that wait to be sorted in.
 const QUEUED_MAX: usize = 16 << 10;
-/// Traced commits that are remembered for consumers.
+/// The maximum number of traced commits that are remembered, so that consumers can continue their traces.
 pub const COMMITS_MAX: usize = 64 << 10;
 
-/// Names a span, as W3C Trace Context does.
+/// The identity of a span, as W3C Trace Context defines it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SpanContext {
     pub trace_id: u128,
@@ -66,7 +66,7 @@ impl fmt::Display for SpanContext {
     }
 }
 
-/// With OpenTelemetry's numbers.
+/// The kind of a span. The discriminants are OpenTelemetry's numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SpanKind {
     Internal = 1,
@@ -80,16 +80,16 @@ pub enum Attribute {
     Integer(i64),
 }
 
-/// What is exported of a span.
+/// The exported data of a span.
 #[derive(Clone, Debug)]
 pub struct SpanData {
     pub context: SpanContext,
     pub parent_id: Option<u64>,
-    /// A span of another trace that has the children of this one.
+    /// A link to a span of another trace, under which the children of this span are recorded.
     pub link: Option<SpanContext>,
     pub name: String,
     pub kind: SpanKind,
-    /// Microseconds since 1970.
+    /// The start time, in microseconds since 1970.
     pub start_us: i64,
     pub end_us: i64,
     pub attributes: Vec<(&'static str, Attribute)>,
@@ -122,7 +122,7 @@ fn mix(mut x: u64) -> u64 {
 }
 
 impl Tracer {
-    /// Also returns the queue of finished spans. Poll it, and never wait on it.
+    /// Creates a tracer and the queue of its finished spans. Poll the queue, and never block on it.
     pub fn new(
         time: Arc<dyn TimeSource>,
         ratio: f64,
@@ -151,7 +151,8 @@ impl Tracer {
         mix(mix(counter.fetch_add(1, Ordering::Relaxed)) ^ key).max(1)
     }
 
-    /// The context of a new span under `parent`, which also decides whether it is sampled. Without one it begins a trace.
+    /// Creates the context of a new span under `parent`, which also decides whether the span is sampled. Without a parent
+    /// it begins a new trace.
     pub fn context(&self, parent: Option<SpanContext>) -> SpanContext {
         let span_id = self.id();
         let Some(parent) = parent else {
@@ -165,7 +166,7 @@ impl Tracer {
         SpanContext { span_id, ..parent }
     }
 
-    /// Begins the span of a context that [`Tracer::context`] has made of `parent`.
+    /// Begins a span. `context` must be the result of [`Tracer::context`] for `parent`.
     pub fn span(
         self: &Arc<Self>,
         context: SpanContext,
@@ -199,12 +200,12 @@ impl Tracer {
         guard
     }
 
-    /// Makes room for more commits to be noted. Takes a lock.
+    /// Moves the queued commits into the lookup table, which makes room in the queue. Takes a lock.
     pub fn sort_commits(&self) {
         drop(self.commits());
     }
 
-    /// The span that has made a commit. Takes a lock.
+    /// Returns the span that made the commit at `commit_ts`, if it is remembered. Takes a lock.
     pub fn of_commit(self: &Arc<Self>, commit_ts: CommitTs) -> Option<Parent> {
         let context = *self.commits().known.get(&commit_ts)?;
         let tracer = self.clone();
@@ -217,7 +218,7 @@ impl Tracer {
     }
 }
 
-/// A sampled span under which others begin. It may have ended.
+/// A sampled span that can be the parent of new spans. It may already have ended.
 #[derive(Clone)]
 pub struct Parent {
     tracer: Arc<Tracer>,
@@ -243,7 +244,7 @@ impl Parent {
     }
 }
 
-/// A span that runs. It ends when it is dropped.
+/// A span in progress. It ends when it is dropped.
 pub struct Span(Box<(Arc<Tracer>, SpanData)>);
 
 impl Span {
@@ -269,7 +270,7 @@ impl Span {
         self.0.1.link = Some(to);
     }
 
-    /// Ends it without a record.
+    /// Ends the span without exporting it.
     pub fn discard(mut self) {
         self.0.1.context.is_sampled = false;
     }

@@ -2,7 +2,7 @@
 
 use nodedb_types::{CoreId, Failure, IndexId, RelationName, Result, ShardId};
 
-/// Sent over a ring of its own from each core to the first control worker.
+/// A notification from a core to control. Each core sends them to the first control worker over a separate ring.
 #[derive(Debug)]
 pub enum Upcall {
     /// A round of checkpoints has ended.

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering};
 use crate::flag::Waiting;
 use crate::schedule;
 
-/// One per thread that can sleep. The owner waits on [`Wake::fd`] by whatever means it has.
+/// The wake-up handle of one thread that can sleep. That thread, the owner, waits for [`Wake::fd`] in any way it likes.
 #[derive(Debug)]
 pub struct Wake {
     sleeping: Waiting,
@@ -28,7 +28,7 @@ pub struct Wake {
 const ANYWHERE: usize = usize::MAX;
 
 impl Wake {
-    /// Fails when the process is out of file descriptors.
+    /// Creates a wake-up handle. Fails when the process is out of file descriptors.
     pub fn new() -> io::Result<Arc<Wake>> {
         // SAFETY: eventfd takes no pointers.
         let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
@@ -46,16 +46,15 @@ impl Wake {
         }))
     }
 
-    /// Producer's side, after the push: wakes the owner if it sleeps.
+    /// Wakes the owning thread if it sleeps. A producer calls this after it has pushed to a ring.
     pub fn notify(&self) {
         if self.sleeping.take() {
             self.force();
         }
     }
 
-    /// As [`Wake::notify`], but an owner that sleeps and may be moved wakes on this processor and
-    /// stays there, or, without one, anywhere among `all`. It costs a system call where that is not
-    /// so already.
+    /// Like [`Wake::notify`], but also pins a sleeping owner to `processor`, if the owner allows being moved. With `None`,
+    /// the owner may run on any processor in `all`. Changing the affinity costs a system call.
     pub fn notify_on(&self, processor: Option<usize>, all: &[usize]) {
         if self.sleeping.take() {
             self.place(processor, all);
@@ -63,9 +62,8 @@ impl Wake {
         }
     }
 
-    /// Producer's side: something will be sent soon. An owner that sleeps wakes on this processor and
-    /// stays there, and is told so by [`Wake::was_ahead`]. If it sleeps again before that comes, it
-    /// is woken again.
+    /// Wakes a sleeping owner early, because a producer will send something soon, and pins it to `processor`. The owner
+    /// learns the reason from [`Wake::was_ahead`]. If it sleeps again before the message arrives, it is woken again.
     pub fn notify_ahead(&self, processor: usize) {
         if self.sleeping.take_early() {
             self.ahead.store(true, Ordering::Relaxed);
@@ -74,7 +72,8 @@ impl Wake {
         }
     }
 
-    /// Owner's side, awake: whether it was woken for what may not have been sent yet. Tells it once.
+    /// Whether the owner was woken early, for a message that may not have been sent yet. The owner calls this after waking.
+    /// The call clears the flag.
     pub fn was_ahead(&self) -> bool {
         self.ahead.load(Ordering::Relaxed) && self.ahead.swap(false, Ordering::Relaxed)
     }
@@ -87,7 +86,7 @@ impl Wake {
         }
     }
 
-    /// Owner's side: the calling thread is the owner, and threads that wake it may move it.
+    /// Registers the calling thread as the owner, and allows the threads that wake it to move it to another processor.
     pub fn may_be_moved(&self) {
         self.owner.store(schedule::this_thread(), Ordering::Relaxed);
     }
@@ -101,13 +100,13 @@ impl Wake {
         debug_assert!(n == 8 || io::Error::last_os_error().kind() == io::ErrorKind::WouldBlock);
     }
 
-    /// Owner's side: announces sleep. The owner must look at all its rings once more afterwards
-    /// and wait only if they are empty; otherwise it calls [`Wake::awake`].
+    /// Announces that the owning thread is about to sleep. It must then check all its rings once more, and wait only if
+    /// they are empty. Otherwise it calls [`Wake::awake`].
     pub fn prepare_sleep(&self) {
         self.sleeping.announce();
     }
 
-    /// Owner's side: it is awake. A wake-up that is on its way stays in the eventfd; at worst the
+    /// Announces that the owning thread is awake. A wake-up that is already on its way stays in the eventfd. At worst, the
     /// next wait ends at once.
     pub fn awake(&self) {
         self.sleeping.withdraw();
@@ -120,7 +119,7 @@ impl Wake {
         unsafe { libc::read(self.event.as_raw_fd(), (&raw mut count).cast(), 8) };
     }
 
-    /// Readable when the owner was woken.
+    /// The eventfd, which becomes readable when the owning thread is woken.
     pub fn fd(&self) -> RawFd {
         self.event.as_raw_fd()
     }

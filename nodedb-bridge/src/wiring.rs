@@ -20,12 +20,12 @@ use crate::set_aside::SetAsideList;
 use crate::upcall::Upcall;
 use crate::wake::Wake;
 
-/// What a core holds of the bridge.
+/// The ring ends and wake-up handles that one core owns.
 pub struct CoreEnds {
     pub core: CoreId,
-    /// By worker.
+    /// The incoming request rings, one per worker.
     pub requests: Vec<rtrb::Consumer<Request>>,
-    /// By worker.
+    /// The doorbells that announce replies, one per worker.
     pub doorbells: Vec<Doorbell>,
     pub upcalls: rtrb::Producer<Upcall>,
     /// Wakes worker 0, which reads the upcalls.
@@ -33,46 +33,46 @@ pub struct CoreEnds {
     pub events: rtrb::Producer<Emitted>,
     pub event_wake: Arc<Wake>,
     pub low: Arc<LowMark>,
-    /// The durable end of the core's log, as a position of the data plane. It is stored before
-    /// `low` is raised, so a reader that has seen the mark finds all commits below it in the log.
+    /// The durable end of the core's log, as a log position of the data plane. It is stored before `low` is raised. So a
+    /// reader that has seen `low` finds all commits below it in the log.
     pub log_end: Arc<AtomicU64>,
     /// Bytes that all cores together have logged since the start.
     pub logged: Arc<AtomicU64>,
-    /// One list for all cores.
+    /// The tables that are set aside. All cores share this list.
     pub set_aside: Arc<SetAsideList>,
     pub wake: Arc<Wake>,
-    /// Only on a cluster node; see [`crate::replica::wire`].
+    /// The core's rings to and from the Raft thread. Only a cluster node has them; see [`crate::replica::wire`].
     pub replica: Option<ReplicaEnds>,
 }
 
-/// What a control worker holds.
+/// The ring ends and wake-up handles that one control worker owns.
 pub struct WorkerEnds {
     pub worker: u16,
-    /// By core.
+    /// The outgoing request rings, one per core.
     pub requests: Vec<rtrb::Producer<Request>>,
-    /// By core.
+    /// The wake-up handle of each core.
     pub core_wakes: Vec<Arc<Wake>>,
-    /// By core; all workers share it.
+    /// The reply memory of each core. All workers share it.
     pub reply_memory: Vec<ReplyMemory>,
     pub pump: Pump,
-    /// By core; only on worker 0.
+    /// The upcall rings, one per core. Only worker 0 has them.
     pub upcalls: Vec<rtrb::Consumer<Upcall>>,
 }
 
-/// What the event plane holds.
+/// The ring ends and wake-up handles that the event plane owns.
 pub struct EventEnds {
-    /// By core.
+    /// The incoming event rings, one per core.
     pub events: Vec<rtrb::Consumer<Emitted>>,
-    /// By core.
+    /// The low-water mark of each core, below which all its commits have been emitted.
     pub low: Vec<Arc<LowMark>>,
-    /// By core; for the implementation of `port::EventLog`.
+    /// The durable end of each core's log, for the implementation of `port::EventLog`.
     pub log_ends: Vec<Arc<AtomicU64>>,
-    /// By core; a core may wait for room in its ring to say what it left out.
+    /// The wake-up handle of each core. A core may be waiting for room in its ring to report an overflow.
     pub core_wakes: Vec<Arc<Wake>>,
     pub wake: Arc<Wake>,
 }
 
-/// Sizes of the rings; the simulation makes them tiny so that the full path runs all the time.
+/// The capacities of the rings. The simulation makes them tiny, so that the code for full rings runs all the time.
 #[derive(Clone, Copy, Debug)]
 pub struct Depths {
     pub requests: usize,

@@ -72,8 +72,8 @@ fn note_size(bytes: usize) {
     }
 }
 
-/// Bounds the free memory that glibc keeps. By default it raises these two thresholds after large blocks were freed,
-/// until each thread keeps up to 64 MiB that no account is charged with.
+/// Limits the free memory that glibc keeps, by fixing its trim and mmap thresholds. By default glibc raises them after
+/// large blocks are freed, until each thread keeps up to 64 MiB that no account is charged with.
 pub fn limit_free_memory() {
     #[cfg(all(target_env = "gnu", not(feature = "jemalloc")))]
     {

@@ -71,7 +71,7 @@ pub async fn make(client: &Client, backup: &Backup) -> Result<Exit> {
     Ok(Exit::Good)
 }
 
-/// Makes a data directory of a backup.
+/// Restores a backup into a data directory.
 pub fn restore(restore: &Restore) -> Result<Exit> {
     let moment = match &restore.to {
         Some(text) => Moment::parse(text)?,

@@ -51,7 +51,7 @@ const LINE_CHARS_MAX: usize = 120;
 /// The longest wait for an update of the live query.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Loads the data unless an earlier run did, and asks. `full`: a folder with the whole data set.
+/// Loads the demo data unless an earlier run did, and runs the demo query. `full` is a folder with the whole data set.
 pub async fn run(client: &Client, full: Option<&Path>, check: bool) -> Result<()> {
     data::prepare(client, full).await?;
     // An earlier run may have been interrupted.

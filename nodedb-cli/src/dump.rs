@@ -39,7 +39,7 @@ use crate::login;
 use schema::{Schema, Table};
 use script::Script;
 
-/// The server over PostgreSQL's protocol.
+/// The default URL of the server, for PostgreSQL's protocol.
 pub const URL: &str = "postgres://nodedb@127.0.0.1:6432/nodedb";
 /// The dump's session runs no code of a user (S3): it finds only `pg_catalog`, cannot write, and refuses a view that has
 /// taken the name of a table or a sequence. With the empty path, every name in a definition comes with its schema.
@@ -82,7 +82,7 @@ pub async fn connect(url: &str) -> Result<Client> {
     Ok(client)
 }
 
-/// The settings of a URL with the password that the user has left, and its `host:port`.
+/// Parses a URL into connection settings, and adds the user's stored password. Also returns the server's `host:port`.
 pub fn configured(url: &str, usual_port: u16) -> Result<(Config, String)> {
     let mut config: Config = url.parse().context("this is no address of a server")?;
     let host = match config.get_hosts().first() {
@@ -101,7 +101,7 @@ pub fn configured(url: &str, usual_port: u16) -> Result<(Config, String)> {
     Ok((config, server))
 }
 
-/// What a failed statement is reported as.
+/// Formats the error of a failed statement for the user.
 pub fn told(error: &tokio_postgres::Error) -> String {
     let Some(error) = error.as_db_error() else {
         return error.to_string();
@@ -287,7 +287,7 @@ async fn copy_rows(
     Ok(())
 }
 
-/// A row of text.
+/// A result row whose fields are text.
 #[derive(Clone)]
 pub struct Row(Vec<Option<String>>);
 
@@ -297,7 +297,7 @@ impl Row {
         self.0.get(at)?.as_deref()
     }
 
-    /// A field that is not NULL.
+    /// Returns a field as text, or an empty string for NULL.
     pub fn text(&self, at: usize) -> &str {
         self.field(at).unwrap_or_default()
     }
@@ -316,7 +316,7 @@ pub async fn ask(client: &Client, sql: &str) -> Result<Vec<Row>> {
     Ok(answer.into_iter().filter_map(row).collect())
 }
 
-/// A text as SQL reads it.
+/// Quotes a text as a SQL string literal.
 pub fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }

@@ -58,7 +58,7 @@ impl Embedded {
         self.node.addresses()
     }
 
-    /// Ends its sessions and closes its files.
+    /// Stops the embedded node, which ends its sessions and closes its files.
     pub fn close(self) -> Result<()> {
         drop(self.client);
         self.node.stop().map_err(|failure| explained(&failure))

@@ -1,6 +1,6 @@
 //! How a command of `ndb` ends.
 
-/// What the process ends with.
+/// The exit status of an `ndb` command.
 #[repr(u8)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exit {
@@ -8,6 +8,6 @@ pub enum Exit {
     CommandFailed = 1,
     ConnectionLost = 2,
     StatementFailed = 3,
-    /// Of an import, by SIGINT.
+    /// An import was interrupted by SIGINT.
     Interrupted = crate::load::watch::INTERRUPTED,
 }

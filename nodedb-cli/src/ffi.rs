@@ -1,7 +1,7 @@
 //! Changes the limits of the process, by calls that only libc offers.
 
-/// Raises the soft limit of open files to the hard one. The soft limit is usually 1024 for the sake of `select`, which
-/// the server does not use. After a failure it stays as it is.
+/// Raises the soft limit on open files to the hard limit. The soft limit is usually 1024 because of `select`, which the
+/// server does not use. If the call fails, the limit stays unchanged.
 pub fn raise_open_files() {
     let mut limit = libc::rlimit {
         rlim_cur: 0,

@@ -77,7 +77,7 @@ fn kept(file: &str, user: &str, server: &str) -> Option<String> {
         })
 }
 
-/// The password that a user has left for a server, `host:port`.
+/// Returns the user's password for `server` (`host:port`) from `PGPASSWORD` or the password file.
 pub fn known(user: &str, server: &str) -> Option<String> {
     let from_file = || {
         let home = std::env::var_os("HOME")?;
@@ -152,7 +152,7 @@ pub struct Passwd {
     url: String,
 }
 
-/// Asks for a password that is not empty, twice on a terminal.
+/// Prompts for a new password, which must not be empty. On a terminal it asks twice.
 pub fn new_password(user: &str) -> Result<String> {
     let password = asked(&format!("New password for user {user}: "))?;
     if std::io::stdin().is_terminal() && asked("Repeat the password: ")? != password {
@@ -164,7 +164,7 @@ pub fn new_password(user: &str) -> Result<String> {
     Ok(password)
 }
 
-/// Sets a user's password. The server gets what checks it, not the password.
+/// Sets a user's password. The server receives only a SCRAM verifier, not the password.
 pub async fn passwd(wanted: &Passwd) -> Result<Exit> {
     let client = match connect(&wanted.url).await {
         Ok(client) => client,

@@ -27,7 +27,8 @@ pub struct Load {
     url: String,
 }
 
-/// Runs the statements of the file and stops at the first that fails, unless that refreshes a materialized view.
+/// Runs the statements of a script and stops at the first that fails. A failed refresh of a materialized view does not stop
+/// it.
 pub async fn run(load: &Load) -> Result<Exit> {
     let input: Box<dyn Read> = match load.file == Path::new("-") {
         true => Box::new(std::io::stdin()),

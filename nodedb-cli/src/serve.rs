@@ -66,7 +66,7 @@ impl FromArgMatches for Settings {
 }
 
 impl Settings {
-    /// Puts the file, the environment and the flags together.
+    /// Merges the configuration file, the environment and the flags into the server's configuration.
     pub fn load(&self) -> Result<Config> {
         let flags = self.flags.iter().cloned();
         Config::load(self.file.as_deref(), std::env::vars(), flags)
@@ -74,7 +74,7 @@ impl Settings {
     }
 }
 
-/// A failure as the lines that an operator reads.
+/// Formats a failure for an operator: its message, with the detail and the hint on separate lines.
 pub fn explained(failure: &Failure) -> anyhow::Error {
     let mut text = failure.message().to_owned();
     for more in [failure.detail(), failure.hint()].into_iter().flatten() {

@@ -19,9 +19,9 @@ pub enum Kind {
 pub struct Token<'t> {
     pub kind: Kind,
     pub text: &'t str,
-    /// Offset of its first byte.
+    /// The offset of the token's first byte.
     pub start: usize,
-    /// A quote or a comment that is not closed. It takes the rest of the text.
+    /// Whether the token is an unclosed quote or comment. It then extends to the end of the text.
     pub is_open: bool,
 }
 
@@ -88,7 +88,7 @@ pub fn words(text: &str) -> impl Iterator<Item = Token<'_>> {
     tokens(text).filter(|token| !token.is_blank())
 }
 
-/// The byte just behind the first complete statement, or `None` while it goes on.
+/// Returns the offset just after the first complete statement, or `None` if the statement is unfinished.
 pub fn end_of_statement(text: &str) -> Option<usize> {
     let end = first_boundary(text, false)?;
     Some(end.end())
@@ -143,7 +143,7 @@ pub fn is_blank(text: &str) -> bool {
     matches!(skip_blank(text).trim_end(), "" | ";")
 }
 
-/// The text without the blanks and whole comments that it begins with.
+/// Skips the white space and complete comments at the start of a text.
 pub fn skip_blank(text: &str) -> &str {
     let mut rest = text.trim_start();
     loop {

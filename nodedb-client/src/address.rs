@@ -17,18 +17,18 @@ const DEFAULT_PORT: u16 = 6433;
 pub(crate) struct Address {
     pub(crate) user: String,
     pub(crate) password: String,
-    /// An access token, or that by which the process that runs a node connects to it; otherwise empty.
+    /// An access token, or the token with which a process connects to the node that it runs itself. Otherwise empty.
     pub(crate) pass: String,
     pub(crate) host: String,
     pub(crate) port: u16,
-    /// `None`: the node's default database.
+    /// The database to connect to. `None` selects the node's default database.
     pub(crate) database: Option<String>,
-    /// Who has to vouch for the server; `None` for a connection without TLS.
+    /// The certificates that verify the server. `None` for a connection without TLS.
     pub(crate) trusted: Option<Trusted>,
     pub(crate) identity: Option<Identity>,
 }
 
-/// The client's own certificate, with those between it and its authority, and its key: PEM files.
+/// The PEM files of the client's certificate chain and of its private key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Identity {
     pub(crate) certificate: PathBuf,
@@ -38,7 +38,7 @@ pub(crate) struct Identity {
 /// Certificates by which a server is verified.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Trusted {
-    /// Those of the operating system.
+    /// The operating system's trusted root certificates.
     System,
     File(PathBuf),
 }
@@ -69,7 +69,7 @@ impl Address {
         hosts.split(',').map(of).collect()
     }
 
-    /// Fails with 22023 for what is not an address.
+    /// Parses a connection URL. Fails with 22023 if it is not a valid address.
     pub(crate) fn parse(url: &str) -> Result<Address> {
         Address::read(url).ok_or_else(|| {
             Failure::new(

@@ -7,7 +7,8 @@ use nodedb_types::{Failure, Result, SqlState, Value};
 
 use crate::{Channel, IntoValue};
 
-/// A column of the row with a key. Each method is one statement, or repeats one until nobody has come in between.
+/// A handle to one column of the row with a given key. Each method is atomic: it runs one statement, or retries until no
+/// concurrent write interferes.
 pub struct Cell<'a> {
     channel: &'a Channel,
     /// All names here are quoted where SQL needs it.
@@ -18,7 +19,7 @@ pub struct Cell<'a> {
 }
 
 impl Channel {
-    /// The value of `column` in the row whose primary key, the column `key.0`, is `key.1`.
+    /// Returns a handle to `column` in one row. `key` is the name of the primary key column and the row's value in it.
     pub fn cell(&self, collection: &str, key: (&str, impl IntoValue), column: &str) -> Cell<'_> {
         let parts = collection.split('.').map(quoted);
         Cell {
@@ -39,14 +40,14 @@ impl Cell<'_> {
         Ok(rows.first().and_then(|row| row.values().first()).cloned())
     }
 
-    /// `None` when there is no row.
+    /// Returns the cell's value, or `None` if the row does not exist.
     pub async fn get(&self) -> Result<Option<Value>> {
         let (column, collection, key) = (&self.column, &self.collection, &self.key_column);
         let text = format!("SELECT {column} FROM {collection} WHERE {key} = $1");
         self.one(&text, Vec::new()).await
     }
 
-    /// Adds to a number, from 0 on where there is none; gives the sum.
+    /// Adds `by` to the number in the cell and returns the sum. A missing value counts as 0.
     pub async fn add(&self, by: i64) -> Result<i64> {
         let (column, collection, key) = (&self.column, &self.collection, &self.key_column);
         let text = format!(
@@ -56,7 +57,7 @@ impl Cell<'_> {
         integer(self.one(&text, vec![Value::Int8(by)]).await?)
     }
 
-    /// Sets the value if the present one is `expected`; gives whether it was.
+    /// Sets the cell to `new` if its current value is `expected`. Returns whether it did.
     pub async fn set_if(&self, expected: impl IntoValue, new: impl IntoValue) -> Result<bool> {
         let (column, collection, key) = (&self.column, &self.collection, &self.key_column);
         let text = format!(
@@ -67,7 +68,7 @@ impl Cell<'_> {
         Ok(changed > 0)
     }
 
-    /// Sets the value and gives the one before; `None` when there was no row.
+    /// Sets the value and returns the previous one, or `None` if the row did not exist.
     pub async fn swap(&self, new: impl IntoValue) -> Result<Option<Value>> {
         let new = new.into_value();
         let (column, collection, key) = (&self.column, &self.collection, &self.key_column);
@@ -91,8 +92,10 @@ impl Cell<'_> {
         }
     }
 
-    /// Counts a use and says whether there were at most so many within a time, which begins with the first use.
-    /// The collection has a column `expires_at`: the row goes when the time is over.
+    /// Applies a rate limit. Counts one use, and returns whether there were at most `most` uses in the current window. The
+    /// window begins with the first use and lasts for `within`.
+    ///
+    /// The collection must have a column `expires_at`, by which the row expires at the end of the window.
     pub async fn admit(&self, most: i64, within: Duration) -> Result<bool> {
         let (column, collection, key) = (&self.column, &self.collection, &self.key_column);
         let text = format!(
@@ -105,8 +108,8 @@ impl Cell<'_> {
         Ok(uses <= most)
     }
 
-    /// The place of the row in the descending order of the column, from 1 on; `None` when there is no row. Rows with
-    /// the same value have the same place.
+    /// Returns the row's rank in descending order of the column, from 1, or `None` if the row does not exist. Rows with
+    /// equal values have the same rank.
     pub async fn rank(&self) -> Result<Option<u64>> {
         let Some(own) = self.get().await? else {
             return Ok(None);

@@ -15,14 +15,14 @@ use crate::{Query, Rows};
 /// [`Transaction`](crate::Transaction) are channels, so a function that takes `&Channel` works in
 /// both.
 pub struct Channel {
-    /// The first connection, and the only one of a transaction.
+    /// The connection that was opened first. A transaction never uses another one.
     pub(crate) connection: Connection,
     /// For a client of a cluster: its nodes, and the connection that has replaced the first one.
     cluster: Option<(Arc<Servers>, Mutex<Option<Connection>>)>,
 }
 
 impl Channel {
-    /// With `servers`, it connects again after a failure.
+    /// Creates a channel on a connection. If `servers` is given, the channel reconnects after the connection fails.
     pub(crate) fn new(connection: Connection, servers: Option<Arc<Servers>>) -> Channel {
         Channel {
             connection,
@@ -30,8 +30,8 @@ impl Channel {
         }
     }
 
-    /// The connection for the next request. A new one is a new session, so the end of the old one is always reported
-    /// first.
+    /// Returns the connection for the next request, and reconnects if needed. A new connection is a new session, so the
+    /// loss of the old one is always reported first.
     pub(crate) async fn current(&self) -> Result<Cow<'_, Connection>> {
         let cluster = self
             .cluster
@@ -66,8 +66,8 @@ impl Channel {
             .map(|done| done.rows)
     }
 
-    /// Rows by primary key, in the order of the keys; missing ones are left out.
-    /// `columns` empty: all of them.
+    /// Reads rows by primary key, in the order of the keys. Keys without a row are skipped. An empty `columns` selects all
+    /// columns.
     pub async fn get(&self, collection: &str, keys: Vec<Value>, columns: &[&str]) -> Result<Rows> {
         let columns = columns.iter().map(|c| (*c).to_owned()).collect();
         self.current()
@@ -102,7 +102,7 @@ impl Channel {
             .map(|done| done.rows)
     }
 
-    /// Deletes rows by primary key, all of them or none; gives how many there were.
+    /// Deletes rows by primary key, all or none. Returns the number of rows deleted.
     pub async fn delete(&self, collection: &str, keys: Vec<Value>) -> Result<u64> {
         let request = Request::Delete {
             collection: collection.to_owned(),
@@ -125,7 +125,7 @@ impl Channel {
             .await
     }
 
-    /// The number of rows that a set query's filter holds for; nothing is fetched.
+    /// Counts the rows that match a set query's filter, without fetching them.
     pub async fn count(&self, query: Query) -> Result<u64> {
         let mut wire = query.into_wire();
         wire.count = true;

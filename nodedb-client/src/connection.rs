@@ -45,7 +45,7 @@ struct Shared {
     ended: Mutex<Option<Failure>>,
     /// A request has failed with that.
     has_told: AtomicBool,
-    /// Those that write and read.
+    /// The tasks that write to and read from the connection.
     tasks: Mutex<Vec<AbortHandle>>,
 }
 
@@ -184,7 +184,7 @@ impl Connection {
         })
     }
 
-    /// Whether it has ended, and a request has failed because of that.
+    /// Whether the connection has ended, and a request has already failed because of that.
     pub(crate) fn has_failed(&self) -> bool {
         self.shared.has_told.load(Ordering::Relaxed)
     }
@@ -299,7 +299,7 @@ impl Drop for Answer {
     }
 }
 
-/// Stops a request, while its answer is still read.
+/// A handle that cancels a request while its response is still being read.
 pub struct Canceller {
     number: u32,
     outbox: mpsc::Sender<Vec<u8>>,

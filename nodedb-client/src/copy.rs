@@ -21,7 +21,8 @@ impl Channel {
 }
 
 impl Rows {
-    /// Sends data of a [`Channel::copy`], cut anywhere. Fails as soon as the server has refused earlier data.
+    /// Sends data for a [`Channel::copy`]. The data may be split at any byte. Fails as soon as the server has refused
+    /// earlier data.
     pub async fn send_data(&mut self, data: &[u8]) -> Result<()> {
         for piece in data.chunks(PIECE_BYTES) {
             while self.answer.has_arrived() && self.done().is_none() {
@@ -37,7 +38,8 @@ impl Rows {
         self.answer.send_data(&[]).await
     }
 
-    /// The next data that a [`Channel::copy`] returns, cut anywhere; `None` at the end.
+    /// Returns the next piece of data from a [`Channel::copy`], or `None` at the end. A piece may end in the middle of a
+    /// row.
     pub async fn next_data(&mut self) -> Result<Option<Vec<u8>>> {
         while self.data.is_none() && self.done().is_none() {
             self.receive().await?;

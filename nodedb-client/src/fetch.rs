@@ -33,7 +33,8 @@ impl From<Query> for Fetch {
 }
 
 impl Fetch {
-    /// Adds the rows that refer to each row by a foreign key. Their filter, order and limit apply to each row apart.
+    /// Also fetches, for each row, the child rows that refer to it by a foreign key. Their filter, order and limit apply to
+    /// each parent row separately.
     pub fn many(self, name: &str, rows: impl Into<Fetch>) -> Fetch {
         self.with(name, true, rows.into())
     }
@@ -49,8 +50,8 @@ impl Fetch {
         self
     }
 
-    /// The most levels below the root, and the most rows that the limits of all levels may allow together. The default
-    /// is 4 levels and 10,000 rows. Only the root's budget counts.
+    /// Sets the maximum number of levels below the root, and the maximum number of rows that the limits of all levels may
+    /// allow together. The default is 4 levels and 10,000 rows. Only the root's budget is used.
     pub fn budget(mut self, depth: u32, rows: u64) -> Fetch {
         self.budget = Budget { depth, rows };
         self
@@ -105,12 +106,13 @@ impl Tree {
         Ok(Tree { cells, relations })
     }
 
-    /// The names and values of its columns.
+    /// The names and values of the row's columns.
     pub fn cells(&self) -> &[(String, Value)] {
         &self.cells
     }
 
-    /// Takes the value of a column out. Fails with 42703 if there is none, and with 42804 if it is of another type.
+    /// Removes and returns the value of a column. Fails with 42703 if there is no such column, and with 42804 if it has
+    /// another type.
     pub fn take<T: FromValue>(&mut self, column: &str) -> Result<T> {
         let value = take_named(&mut self.cells, column, "column")?;
         T::from_value(value).ok_or_else(|| {
@@ -120,19 +122,20 @@ impl Tree {
         })
     }
 
-    /// Takes the rows of a relation out, in their order.
+    /// Removes and returns the related rows that were fetched as `relation`, in their order.
     pub fn many<T: FromTree>(&mut self, relation: &str) -> Result<Vec<T>> {
         let rows = take_named(&mut self.relations, relation, "relation")?;
         rows.into_iter().map(T::from_tree).collect()
     }
 
-    /// The same for a relation with one row. `None` if the key is NULL, or a filter or a policy leaves the row out.
+    /// Removes and returns the single related row that was fetched as `relation`. Returns `None` if the foreign key is
+    /// NULL, or if a filter or a policy excludes the row.
     pub fn one<T: FromTree>(&mut self, relation: &str) -> Result<Option<T>> {
         Ok(self.many(relation)?.into_iter().next())
     }
 }
 
-/// A type that is made of a fetched row.
+/// A type that can be built from a fetched row.
 pub trait FromTree: Sized {
     fn from_tree(tree: Tree) -> Result<Self>;
 }
@@ -189,8 +192,8 @@ from_value! {
 }
 
 impl Channel {
-    /// Runs a fetch as one statement. Fails with 54000 if it could exceed its budget: the root and each relation with
-    /// many rows need a limit.
+    /// Runs a fetch as one statement. Fails with 54000 if it could exceed its budget. So the root and each to-many relation
+    /// need a limit.
     pub async fn fetch<T: FromTree>(&self, fetch: impl Into<Fetch>) -> Result<Vec<T>> {
         let Fetch { level, budget, .. } = fetch.into();
         let request = wire::Fetch {

@@ -116,36 +116,38 @@ impl Deref for Client {
 }
 
 impl Client {
-    /// Connects to `ndb://host:port` (the port may be left out: 6433), or with TLS to
-    /// `ndbs://host:port`. The server's certificate is then verified by those that the system trusts, or
-    /// by those of a PEM file: `ndbs://host:port?ca=FILE`.
+    /// Connects to `ndb://host:port`, or with TLS to `ndbs://host:port`. The default port is 6433. With TLS, the server's
+    /// certificate is verified against the system's trusted roots, or against a PEM file: `ndbs://host:port?ca=FILE`.
     ///
-    /// `user:password@` before the host says who connects. `token:` with an access token says the same; it is sent
-    /// to other machines only with TLS. So does a certificate that names the user: `?cert=FILE&key=FILE`.
+    /// To log in, put `user:password@` before the host, or use `token:` with an access token. A token is sent to other
+    /// machines only over TLS. A client certificate that names the user also works: `?cert=FILE&key=FILE`.
     ///
-    /// The nodes of a cluster are `ndb://host1:port,host2:port`. The first that answers is used. When its connection
-    /// ends, the requests under way fail, or else the next one. None is repeated, because a write may have taken effect.
-    /// The request after that connects again, in a new session.
+    /// For a cluster, list its nodes: `ndb://host1:port,host2:port`. The first node that answers is used. When its
+    /// connection ends, the requests in flight fail, or the next request if there are none. No request is retried, because
+    /// a write may have taken effect. The request after that reconnects, in a new session.
     ///
-    /// Fails with 58030 when there is no server or it is not verified, 08P01 when it speaks something else.
+    /// Fails with 58030 if there is no server or its certificate cannot be verified, and with 08P01 if it speaks another
+    /// protocol.
     pub async fn connect(url: &str) -> Result<Client> {
         Client::open(Arc::new(Servers::new(url)?)).await
     }
 
-    /// As [`Client::connect`], for a program that sends one statement after the other, as a shell does. Its session accepts
-    /// `BEGIN`, `COMMIT` and `ROLLBACK` as statements. The requests of its clones are part of such a transaction.
+    /// Connects like [`Client::connect`], for a program that sends one statement at a time, such as a shell. The session
+    /// accepts `BEGIN`, `COMMIT` and `ROLLBACK` as statements. Requests from clones of the client are part of such a
+    /// transaction.
     pub async fn connect_exclusive(url: &str) -> Result<Client> {
         Client::open(Arc::new(Servers::new(url)?.exclusive())).await
     }
 
-    /// As [`Client::connect_exclusive`], to a node of this process. The host and the port of the URL are not used.
+    /// Connects like [`Client::connect_exclusive`] to a node that runs in this process. The host and the port of the URL
+    /// are not used.
     pub async fn connect_in_process(url: &str, dialer: &Dialer) -> Result<Client> {
         Client::open(Arc::new(Servers::new(url)?.exclusive().through(dialer))).await
     }
 
-    /// Presents the schema that `ndb generate` has written. Fails with 55N02, which names the column, if the database no
-    /// longer fits it. From then on requests fail in the same way for as long as that is so, also those of transactions
-    /// and live queries that begin later.
+    /// Checks the database against the schema that `ndb generate` has written. Fails with 55N02, naming the column, if they
+    /// no longer match. Later requests fail in the same way whenever the schema does not match, including those of
+    /// transactions and live queries that begin later.
     pub async fn expect_schema(&self, schema: &str) -> Result<()> {
         let request = Request::ExpectSchema {
             schema: schema.to_owned(),
@@ -164,11 +166,11 @@ impl Client {
         })
     }
 
-    /// Runs `work` in a transaction and commits it; rolls it back when `work` fails. When others have
-    /// come in between (40001) or it was ended by a deadlock (40P01), all of it runs again, up to ten
-    /// times. So `work` should change nothing outside of the transaction.
+    /// Runs `work` in a transaction and commits it, or rolls it back if `work` fails. After a serialization failure (40001)
+    /// or a deadlock (40P01), the whole transaction runs again, up to ten times. So `work` should change nothing outside of
+    /// the transaction.
     ///
-    /// The transaction has a connection of its own: other requests of this client are not in it.
+    /// The transaction has its own connection. Other requests of this client are not part of it.
     pub async fn transaction<T, W: Future<Output = Result<T>>>(
         &self,
         work: impl Fn(Arc<Transaction>) -> W,
@@ -176,8 +178,8 @@ impl Client {
         transaction::run(&self.spares, work).await
     }
 
-    /// Begins a transaction that ends with [`Transaction::commit`] or
-    /// [`Transaction::rollback`], or is rolled back when it is dropped. Nothing runs again.
+    /// Begins a transaction that ends with [`Transaction::commit`] or [`Transaction::rollback`], or is rolled back when it
+    /// is dropped. It is not retried after a failure.
     pub async fn begin(&self) -> Result<Transaction> {
         Transaction::begin(&self.spares).await
     }
@@ -189,8 +191,8 @@ impl Client {
         Live::start(connection, text, params).await
     }
 
-    /// Opens another session as the same user: in `database`, or else in that of this client's URL. It also works after
-    /// this connection has ended. Fails as [`Client::connect`] does, and with 3D000 for an unknown database.
+    /// Opens another session as the same user, in `database` or else in the database of this client's URL. It also works
+    /// after this connection has ended. Fails as [`Client::connect`] does, and with 3D000 for an unknown database.
     pub async fn connect_again(&self, database: Option<&str>) -> Result<Client> {
         Client::open(Arc::new(self.spares.servers.in_database(database))).await
     }
@@ -200,17 +202,17 @@ impl Client {
         self.spares.servers.last()
     }
 
-    /// Whether the first connection is known to have ended. It sends nothing.
+    /// Whether the client's original connection is known to have ended. This does not contact the server.
     pub fn is_closed(&self) -> bool {
         self.channel.connection.has_ended()
     }
 
-    /// Ends the first connection at once. Its requests fail, and the server rolls its transaction back.
+    /// Closes the client's original connection at once. Its requests fail, and the server rolls its transaction back.
     pub fn close(&self) {
         self.channel.connection.close();
     }
 
-    /// Returns when the server has answered.
+    /// Sends a ping and waits for the server's answer.
     pub async fn ping(&self) -> Result<()> {
         self.transaction_state().await.map(|_| ())
     }

@@ -11,9 +11,9 @@ use crate::{Row, Rows};
 /// whether more events of the same update follow.
 const LEADING: usize = 4;
 
-/// A change of a live query's result. An `id` names a row for as long as it is in the result.
+/// A change in a live query's result. An `id` identifies a row for as long as it is in the result.
 ///
-/// `after` is set for a query with `ORDER BY`: the row now stands behind the row with that id, or first if it is 0.
+/// `after` is set for a query with `ORDER BY`. The row now follows the row with that id, or comes first if `after` is 0.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     Enter {

@@ -3,7 +3,7 @@
 use nodedb_types::Value;
 use nodedb_types::wire::{Argument, Order, SearchOptions, SetQuery, Term};
 
-/// What can stand as a constant in a filter. Every plain Rust value that has one SQL type.
+/// A Rust value that can be a constant in a filter. Every plain Rust type that maps to one SQL type implements this.
 pub trait IntoValue {
     fn into_value(self) -> Value;
 }
@@ -14,7 +14,7 @@ impl<T: Into<Value>> IntoValue for T {
     }
 }
 
-/// A predicate with SQL's three values; rows for which it is true are found.
+/// A query predicate with SQL's three-valued logic. A query returns the rows for which it is true.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Filter(Term);
 
@@ -28,12 +28,12 @@ impl Filter {
     }
 }
 
-/// True where the operand is false; unknown stays unknown.
+/// Negates a filter, like SQL's `NOT`. Unknown stays unknown.
 pub fn not(filter: Filter) -> Filter {
     Filter(Term::Not(Box::new(filter.0)))
 }
 
-/// Any predicate by its lower-case name: the server says which it knows.
+/// Creates a filter that calls a predicate by its lowercase name. The server decides which names are valid.
 pub fn call(name: &str, arguments: Vec<Argument>) -> Filter {
     Filter(Term::Call {
         name: name.to_owned(),
@@ -71,7 +71,7 @@ pub fn ge(column: &str, value: impl IntoValue) -> Filter {
     compare(">=", column, vec![value.into_value()])
 }
 
-/// Both bounds belong to the range.
+/// Matches rows whose column lies between `low` and `high`, both inclusive.
 pub fn between(column: &str, low: impl IntoValue, high: impl IntoValue) -> Filter {
     compare("between", column, vec![low.into_value(), high.into_value()])
 }
@@ -88,30 +88,30 @@ pub fn is_null(column: &str) -> Filter {
     compare("is null", column, Vec::new())
 }
 
-/// Full text over the collection's text index. The query has the whole syntax of SQL's `text_match`: words,
-/// `AND OR NOT ( )`, `"phrases"`, `prefix*`, `column:word` and the rest.
+/// Matches rows by the collection's full-text index. The query has the whole syntax of SQL's `text_match`, including words,
+/// `AND OR NOT ( )`, `"phrases"`, `prefix*` and `column:word`.
 pub fn text_match(query: &str) -> Filter {
     let query = Argument::Value(Value::Text(query.to_owned()));
     call("text_match", vec![Argument::Collection, query])
 }
 
-/// What a person typed into a search box: words, `-word`, `"phrases"`, `or`.
+/// Matches rows by a full-text query in search-box syntax: words, `-word`, `"phrases"` and `or`.
 pub fn text_search(query: &str) -> Filter {
     let query = Argument::Value(Value::Text(query.to_owned()));
     call("text_search", vec![Argument::Collection, query])
 }
 
-/// As [`text_match`], with the text index of one column.
+/// Matches rows like [`text_match`], but uses the text index of one column.
 pub fn text_match_in(column: &str, query: &str) -> Filter {
     compare("text_match", column, vec![query.into()])
 }
 
-/// As [`text_search`], with the text index of one column.
+/// Matches rows like [`text_search`], but uses the text index of one column.
 pub fn text_search_in(column: &str, query: &str) -> Filter {
     compare("text_search", column, vec![query.into()])
 }
 
-/// Within `metres` of a place given in degrees.
+/// Matches rows whose column is within `metres` of a point, which is given in degrees.
 pub fn st_dwithin(column: &str, longitude: f64, latitude: f64, metres: f64) -> Filter {
     let mut ewkb = vec![1, 1, 0, 0, 0x20, 0xe6, 0x10, 0, 0];
     ewkb.extend_from_slice(&longitude.to_le_bytes());
@@ -128,7 +128,7 @@ pub fn st_dwithin(column: &str, longitude: f64, latitude: f64, metres: f64) -> F
 pub struct Query(pub(crate) SetQuery);
 
 impl Query {
-    /// All rows and columns of a collection, in no particular order.
+    /// Starts a query that returns all rows and columns of a collection, in no particular order.
     pub fn over(collection: &str) -> Query {
         Query(SetQuery {
             collection: collection.to_owned(),
@@ -152,13 +152,13 @@ impl Query {
         self
     }
 
-    /// In the order of the primary key.
+    /// Orders the rows by primary key.
     pub fn by_key(mut self, descending: bool) -> Query {
         self.0.order = Order::Key { descending };
         self
     }
 
-    /// In the order of a column that has an ordered index.
+    /// Orders the rows by a column that has an ordered index.
     pub fn by_column(mut self, column: &str, descending: bool) -> Query {
         self.0.order = Order::Column {
             name: column.to_owned(),
@@ -167,7 +167,7 @@ impl Query {
         self
     }
 
-    /// Only these columns.
+    /// Selects the columns to return.
     pub fn columns<'a>(mut self, columns: impl IntoIterator<Item = &'a str>) -> Query {
         self.0.columns = columns.into_iter().map(str::to_owned).collect();
         self

@@ -19,18 +19,18 @@ impl Ranking {
         })
     }
 
-    /// By the distance of a column from a value. `operator` is SQL's, such as `<->` or `<=>`.
+    /// Ranks rows by the distance of a column from a value. `operator` is a SQL distance operator, such as `<->` or `<=>`.
     pub fn nearest(column: &str, operator: &str, to: impl IntoValue) -> Ranking {
         let column = Argument::Column(column.to_owned());
         Ranking::new(operator, column, to.into_value())
     }
 
-    /// By BM25, for a query as [`text_match`](crate::text_match) takes it.
+    /// Ranks rows by BM25 score, for a query in the syntax of [`text_match`](crate::text_match).
     pub fn best_match(query: &str) -> Ranking {
         Ranking::new("bm25_score", Argument::Collection, query.into())
     }
 
-    /// By BM25, for a query as [`text_search`](crate::text_search) takes it.
+    /// Ranks rows by BM25 score, for a query in the syntax of [`text_search`](crate::text_search).
     pub fn best_search(query: &str) -> Ranking {
         Ranking::new("text_search_score", Argument::Collection, query.into())
     }
@@ -41,7 +41,7 @@ impl Ranking {
         self
     }
 
-    /// Its weight in [`Query::fuse`]; 1 by default.
+    /// Sets the ranking's weight in [`Query::fuse`]. The default is 1.
     pub fn weight(mut self, weight: f64) -> Ranking {
         self.0.weight = weight;
         self
@@ -49,7 +49,7 @@ impl Ranking {
 }
 
 impl Query {
-    /// Best rows first; the distance or score comes back as a last column named `score`.
+    /// Orders the rows by a ranking, best first. The distance or score is returned as a last column, whose name is `score`.
     pub fn rank_by(mut self, ranking: Ranking, score: &str) -> Query {
         self.0.order = Order::Rank {
             name: ranking.0.name,
@@ -59,14 +59,14 @@ impl Query {
         self
     }
 
-    /// Best rows first by reciprocal rank fusion, as SQL's `rrf`. The filter holds for every ranking. The fused score
-    /// comes back as a last column named `score`.
+    /// Orders the rows by reciprocal rank fusion of several rankings, best first, like SQL's `rrf`. The filter applies to
+    /// every ranking. The fused score is returned as a last column, whose name is `score`.
     pub fn fuse(self, rankings: impl IntoIterator<Item = Ranking>, score: &str) -> Query {
         self.fuse_with(rankings, None, None, score)
     }
 
-    /// The same with the constant `k` that is added to each rank, and the number of rows that are taken from each
-    /// ranking. `None` is the default.
+    /// Orders the rows by reciprocal rank fusion, like [`Query::fuse`]. `k` is the constant that is added to each rank, and
+    /// `depth` is the number of rows taken from each ranking. `None` selects the default.
     pub fn fuse_with(
         mut self,
         rankings: impl IntoIterator<Item = Ranking>,
@@ -80,19 +80,19 @@ impl Query {
         self
     }
 
-    /// Adds a column `name` with the exact counts of a column's values over all rows of the filter. `limit` keeps the
-    /// most frequent values. [`Row::facet`] reads it, from any row.
+    /// Adds a column `name` with the exact count of each value of `column`, over all rows that match the filter. `limit`
+    /// keeps only the most frequent values. Read the counts from any row with [`Row::facet`].
     pub fn facet(self, column: &str, limit: Option<u64>, name: &str) -> Query {
         let column = column.to_owned();
         self.with_column(name, Computed::Facet { column, limit })
     }
 
-    /// Adds a column `name` with the number of rows of the filter.
+    /// Adds a column `name` with the number of rows that match the filter.
     pub fn total(self, name: &str) -> Query {
         self.with_column(name, Computed::Total)
     }
 
-    /// Adds a column `name` with the value of any function of the row.
+    /// Adds a column `name` that is computed by calling `function` for each row.
     pub fn compute(self, function: &str, arguments: Vec<Argument>, name: &str) -> Query {
         let call = Computed::Call {
             name: function.to_owned(),
@@ -106,14 +106,14 @@ impl Query {
         self
     }
 
-    /// The mean recall that a vector search aims at, as `vector_recall`; 1 is exact. It overrides the session's
-    /// settings for this query.
+    /// Sets the target mean recall of a vector search, like `vector_recall`. A recall of 1 makes the search exact. This
+    /// overrides the session's settings for this query.
     pub fn recall(mut self, recall: f64) -> Query {
         self.0.options.accuracy = Some(Accuracy::Recall(recall));
         self
     }
 
-    /// A fixed number of candidates for a vector search, as `hnsw.ef_search`, in place of a recall.
+    /// Sets a fixed number of candidates for a vector search, like `hnsw.ef_search`, instead of a target recall.
     pub fn ef_search(mut self, candidates: u32) -> Query {
         self.0.options.accuracy = Some(Accuracy::EfSearch(candidates));
         self
@@ -123,7 +123,7 @@ impl Query {
 /// One value of a facet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FacetValue {
-    /// A string as it is, and any other value as JSON text; `None` for NULL.
+    /// The facet value: a string unchanged, and any other value as JSON text. `None` for NULL.
     pub value: Option<String>,
     pub count: u64,
 }
@@ -163,15 +163,15 @@ impl Row {
 /// A row of the answer of `EXPLAIN WHY`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// Such as `condition 1`, `ranking 2` or `order`. The last step is `result`.
+    /// The name of the step, such as `condition 1`, `ranking 2` or `order`. The last step is `result`.
     pub step: String,
-    /// As SQL, with the query's values as parameters.
+    /// The step's expression as SQL, with the query's values as parameters.
     pub expression: Option<String>,
     /// The values that decide the step, or the reason of the result.
     pub value: Option<String>,
-    /// `None` where a condition is unknown.
+    /// Whether the row passed this step. `None` if a condition is unknown.
     pub passed: Option<bool>,
-    /// From 1.
+    /// The row's rank in this step, counted from 1.
     pub rank: Option<u64>,
 }
 
@@ -198,7 +198,7 @@ impl Step {
 }
 
 impl Channel {
-    /// Why a query returns the row with this primary key, or does not. `key` has a value for each of its columns.
+    /// Explains why a query does or does not return the row with this primary key. `key` has one value for each key column.
     pub async fn explain_why(&self, key: Vec<Value>, mut query: Query) -> Result<Vec<Step>> {
         query.0.options.why = Some(key);
         let rows = self.query(query).await?.collect().await?;
@@ -209,8 +209,8 @@ impl Channel {
 }
 
 impl Query {
-    /// Nearest rows first by pgvector's operators `<->`, `<=>`, `<#>` or `<+>`; the distance comes
-    /// back as a last column named `score`.
+    /// Orders the rows by vector distance, nearest first. `operator` is one of pgvector's `<->`, `<=>`, `<#>` and `<+>`.
+    /// The distance is returned as a last column, whose name is `score`.
     pub fn nearest(self, column: &str, operator: &str, to: Vec<f32>, score: &str) -> Query {
         self.rank_by(Ranking::nearest(column, operator, to), score)
     }
@@ -220,7 +220,8 @@ impl Query {
         self.rank_by(Ranking::best_match(text), score)
     }
 
-    /// The same for a query as [`text_search`] takes it.
+    /// Orders the rows by BM25 score, best first, for a query in the syntax of [`text_search`]. The score is returned as a
+    /// last column, whose name is `score`.
     pub fn best_search(self, text: &str, score: &str) -> Query {
         self.rank_by(Ranking::best_search(text), score)
     }

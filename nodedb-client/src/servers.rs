@@ -23,7 +23,7 @@ pub(crate) struct Servers {
 }
 
 impl Servers {
-    /// Fails with 22023 for what is not an address, and when the certificates cannot be read.
+    /// Parses the servers of a URL. Fails with 22023 if an address is invalid or the certificates cannot be read.
     pub(crate) fn new(url: &str) -> Result<Servers> {
         let targets = Address::parse_all(url)?.into_iter().map(Target::new);
         Ok(Servers {
@@ -51,7 +51,8 @@ impl Servers {
         self.schema.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The same servers and user: in another database, or else in the same one and with the same schema.
+    /// Returns a copy with the same servers and user for the database `name`. With `None`, the copy keeps the database and
+    /// the expected schema.
     pub(crate) fn in_database(&self, name: Option<&str>) -> Servers {
         let mut targets = self.targets.clone();
         for target in targets.iter_mut().filter(|_| name.is_some()) {
@@ -64,7 +65,7 @@ impl Servers {
         }
     }
 
-    /// `host:port` of the one that has answered last.
+    /// The `host:port` of the server that answered last.
     pub(crate) fn last(&self) -> String {
         let target = &self.targets[self.preferred.load(Ordering::Relaxed)];
         target.address.to_string()
@@ -74,7 +75,7 @@ impl Servers {
         self.targets.len() > 1
     }
 
-    /// Connects, and presents the schema.
+    /// Connects to one of the servers, and sends it the expected schema if one is set.
     pub(crate) async fn open(&self) -> Result<Connection> {
         let connection = self.open_any().await?;
         let schema = self.schema().clone();

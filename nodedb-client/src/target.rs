@@ -20,28 +20,28 @@ use tokio_rustls::rustls::{
 
 use crate::address::{Address, Identity, Trusted};
 
-/// What comes from the server.
+/// The reading half of a connection to the server.
 pub(crate) type Input = Box<dyn AsyncRead + Send + Unpin>;
-/// What goes to the server. TLS may hold it back until it is flushed.
+/// The writing half of a connection to the server. TLS may buffer data until it is flushed.
 pub(crate) type Output = Box<dyn AsyncWrite + Send + Unpin>;
 
 /// Opens a connection to a node of this process.
 pub type Dialer = Arc<dyn Fn() -> Result<DuplexStream> + Send + Sync>;
 
-/// A server, and what a connection to it needs.
+/// A server's address, with the settings needed to connect to it.
 #[derive(Clone)]
 pub(crate) struct Target {
     pub(crate) address: Address,
     /// See [`Client::connect_exclusive`](crate::Client::connect_exclusive).
     pub(crate) is_exclusive: bool,
-    /// It takes the place of the host and the port.
+    /// The function that connects to a node of this process. If it is set, the host and the port are not used.
     pub(crate) dialer: Option<Dialer>,
     /// `None` for connections without TLS.
     tls: Option<TlsConnector>,
 }
 
 impl Target {
-    /// Fails with 22023 when the certificates cannot be read.
+    /// Creates a target for an address. Fails with 22023 if the certificates cannot be read.
     pub(crate) fn new(address: Address) -> Result<Target> {
         let identity = address.identity.as_ref();
         let tls = address.trusted.as_ref();
@@ -110,8 +110,8 @@ impl Target {
         self.unreachable(error).with_hint(hint)
     }
 
-    /// The connection has ended without a greeting. Over TLS 1.3 a client learns only then that its certificate is
-    /// refused.
+    /// Returns the error for a connection that ended without a greeting. With TLS 1.3, that is how a client learns that its
+    /// certificate was refused.
     pub(crate) fn not_greeted(&self, why: Failure) -> Failure {
         match &self.address.identity {
             Some(identity) => why.with_hint(format!(
@@ -122,7 +122,7 @@ impl Target {
         }
     }
 
-    /// The server has answered something else than a greeting.
+    /// Returns the error for a server that answered with something other than the native protocol's greeting.
     pub(crate) fn not_native(&self) -> Failure {
         Failure::new(
             SqlState::ProtocolViolation,

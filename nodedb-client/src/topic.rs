@@ -19,9 +19,9 @@ pub struct Message {
     pub partition: i32,
     pub offset: i64,
     pub key: Option<String>,
-    /// JSON text.
+    /// The message's value, as JSON text.
     pub value: Option<String>,
-    /// In microseconds since 1970.
+    /// The time of publication, in microseconds since 1970.
     pub published_us: i64,
 }
 
@@ -74,8 +74,9 @@ impl Channel {
 
     /// Takes up to `limit` messages for a consumer group, and waits up to `wait` if there are none.
     ///
-    /// In a transaction the group's position moves with the commit, and a rollback gives the messages back. Outside of
-    /// one it has moved when this returns, so a crash of the caller loses them.
+    /// In a transaction, the group's position advances at the commit, and a rollback returns the messages to the group.
+    /// Outside a transaction, the position has already advanced when this returns, so a crash of the caller loses the
+    /// messages.
     pub async fn consume(
         &self,
         topic: &str,
@@ -89,7 +90,8 @@ impl Channel {
         rows.iter().map(Message::of).collect()
     }
 
-    /// The same for a change stream. The rows have the columns of `SELECT * FROM STREAM`.
+    /// Takes up to `limit` events of a change stream for a consumer group, like [`Channel::consume`]. The rows have the
+    /// columns of `SELECT * FROM STREAM`.
     pub async fn consume_stream(
         &self,
         stream: &str,

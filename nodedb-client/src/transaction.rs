@@ -28,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 /// Makes a session as it was at its beginning: settings and session locks go.
 const RESET: &str = "DISCARD ALL";
 
-/// Connections without a transaction, and how to get more of them.
+/// A pool of idle connections for transactions, with the means to open more.
 pub(crate) struct Spares {
     pub(crate) servers: Arc<Servers>,
     idle: Mutex<Vec<Connection>>,
@@ -59,10 +59,10 @@ impl Spares {
     }
 }
 
-/// Several requests that take effect together or not at all. They see what those before them have
-/// written. Statements and requests are methods of [`Channel`].
+/// A transaction: several requests that take effect together or not at all. Each request sees the writes of the earlier
+/// ones. Statements and requests are methods of [`Channel`].
 ///
-/// Read an answer to its end, or drop it, before the next request: answers come in order.
+/// Responses arrive in order, so read each one to its end, or drop it, before the next request.
 pub struct Transaction {
     channel: Channel,
     spares: Arc<Spares>,
@@ -101,15 +101,15 @@ impl Transaction {
         }
     }
 
-    /// Makes everything durable and visible. Fails with 25P02 when a request has failed: then nothing
-    /// takes effect. When the connection is lost (58030), it may have taken effect.
+    /// Commits the transaction, which makes its writes durable and visible. Fails with 25P02 if an earlier request has
+    /// failed, and then nothing takes effect. If the connection is lost (58030), the commit may have taken effect.
     pub async fn commit(self) -> Result<()> {
         let (ended, is_reset) = self.end(&Request::Commit).await;
         self.release_if(is_reset);
         ended
     }
 
-    /// Ends it without an effect, as dropping it does, and waits for that.
+    /// Rolls the transaction back and waits until that is done. Dropping it also rolls back, but does not wait.
     pub async fn rollback(self) -> Result<()> {
         let (ended, is_reset) = self.end(&Request::Rollback).await;
         self.release_if(is_reset);
@@ -155,7 +155,7 @@ impl Drop for Transaction {
     }
 }
 
-/// See [`crate::Client::transaction`].
+/// Runs `work` in a transaction with retries. See [`crate::Client::transaction`].
 pub(crate) async fn run<T, W: Future<Output = Result<T>>>(
     spares: &Arc<Spares>,
     work: impl Fn(Arc<Transaction>) -> W,

@@ -8,7 +8,7 @@ use nodedb_types::{Failure, Result, SqlState, Value, text};
 
 use crate::{Channel, FromValue};
 
-/// The Rust type of a column. `String` holds the text form of every type that has no other.
+/// A Rust type that can hold a column's values. SQL types without a Rust counterpart use `String`, with their text form.
 pub trait Field: Sized {
     fn encode(self) -> Value;
     fn decode(value: Value) -> Option<Self>;
@@ -106,7 +106,7 @@ pub trait Relation: Sized {
 
 /// A relation with a primary key.
 pub trait Keyed: Relation {
-    /// The value of the key's column, or a tuple of them.
+    /// The type of the primary key: the type of its column, or a tuple for several columns.
     type Key;
 
     fn has_key(key: Self::Key) -> Condition<Self>;
@@ -116,7 +116,7 @@ pub trait Keyed: Relation {
 pub trait Writable: Relation {
     type Insert;
 
-    /// `None` for a column that gets its default.
+    /// Converts a row to insert into one assignment per column. `None` means that the column gets its default.
     fn assignments(row: Self::Insert) -> Vec<Option<Assignment<Self>>>;
 }
 
@@ -129,7 +129,7 @@ pub struct Condition<R>(Vec<(&'static str, &'static str, Value)>, PhantomData<R>
 /// A new value for a column.
 pub struct Assignment<R>(&'static str, Value, PhantomData<R>);
 
-/// A column with a direction.
+/// A column to sort by, with its direction.
 pub struct Sort<R>(&'static str, &'static str, PhantomData<R>);
 
 macro_rules! comparisons {
@@ -193,7 +193,7 @@ impl<R> Condition<R> {
     }
 }
 
-/// The calls on one table, through a client or in a transaction.
+/// A typed handle for reading and writing one table, through a client or in a transaction.
 pub struct Table<'a, R>(&'a Channel, PhantomData<R>);
 
 impl<'a, R: Relation> Table<'a, R> {
@@ -207,7 +207,7 @@ impl<'a, R: Relation> Table<'a, R> {
         rows.iter().map(read).collect()
     }
 
-    /// The rows that meet a condition, in an order and up to a number.
+    /// Returns up to `limit` rows that meet a condition, sorted by `order`.
     pub async fn find(
         &self,
         condition: Condition<R>,
@@ -243,7 +243,7 @@ impl<'a, R: Relation> Table<'a, R> {
         Ok(self.find(R::has_key(key), &[], None).await?.pop())
     }
 
-    /// Returns the row as it was stored. Fails with P0002 if a trigger has skipped it.
+    /// Inserts a row and returns it as it was stored. Fails with P0002 if a trigger has skipped it.
     pub async fn insert(&self, row: R::Insert) -> Result<R>
     where
         R: Writable,
@@ -263,7 +263,7 @@ impl<'a, R: Relation> Table<'a, R> {
         stored.ok_or_else(|| Failure::new(SqlState::NoDataFound, "no row was inserted"))
     }
 
-    /// Returns the changed row, or `None` if there is none with that key.
+    /// Updates the row with this key and returns its new state, or `None` if there is no such row.
     pub async fn update(
         &self,
         key: R::Key,
@@ -284,7 +284,7 @@ impl<'a, R: Relation> Table<'a, R> {
         Ok(self.rows(&text, &params).await?.pop())
     }
 
-    /// Returns whether there was a row with that key.
+    /// Deletes the row with this key, and returns whether it existed.
     pub async fn delete(&self, key: R::Key) -> Result<bool>
     where
         R: Keyed + Writable,

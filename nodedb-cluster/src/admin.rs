@@ -47,12 +47,12 @@ pub fn token(data_dir: &Path) -> Result<String> {
     Ok(identity(data_dir)?.token())
 }
 
-/// The number of the node that this data directory is.
+/// Returns the id of the cluster node that owns this data directory.
 pub fn node_id(data_dir: &Path) -> Result<NodeId> {
     Ok(identity(data_dir)?.node)
 }
 
-/// Fails with 55000 if a member is given the token of another cluster.
+/// Fails with 55000 if the token belongs to a different cluster than this data directory.
 pub fn check_token(data_dir: &Path, token: &str) -> Result<()> {
     let own = identity(data_dir)?.cluster;
     if Token::parse(token).is_none_or(|token| token.cluster == own) {
@@ -88,7 +88,8 @@ fn alone(node: NodeId) -> Membership<NodeId, BasicNode> {
     Membership::new(vec![BTreeSet::from([node])], nodes).expect("the voter is a node")
 }
 
-/// Makes a data directory node 1 of a new cluster, and gives the join token. Fails with 55000 for a member.
+/// Creates a new cluster with this data directory as node 1, and returns the join token. Fails with 55000 if the directory
+/// already belongs to a cluster.
 pub fn init(data_dir: &Path) -> Result<String> {
     if is_member(data_dir) {
         let message = format!("{} belongs to a cluster already", data_dir.display());
@@ -123,8 +124,8 @@ pub fn init(data_dir: &Path) -> Result<String> {
     create().map_err(|error| failure(&error))
 }
 
-/// Makes a node whose cluster has lost its majority the only node of a new one, and gives the new join token. All
-/// entries of its log count as committed. The old nodes cannot reach it any more.
+/// Recovers from the loss of a majority by making this node the only member of a new cluster. Returns the new join token.
+/// All entries of the node's log count as committed. The old nodes can no longer reach it.
 pub fn recover(data_dir: &Path) -> Result<String> {
     let node = identity(data_dir)?.node;
     let log = open_log(data_dir).map_err(|error| failure(&error))?;
@@ -249,7 +250,7 @@ fn ask(data_dir: &Path, request: &Request) -> Result<Response> {
     block_on(until_answered((identity.node, address), ask))
 }
 
-/// The members, as the node of this data directory knows them. It needs no leader.
+/// Returns the cluster's members as the node of this data directory knows them. It works without a leader.
 pub fn status(data_dir: &Path) -> Result<Vec<NodeInfo>> {
     match ask(data_dir, &Request::Nodes)? {
         Response::Nodes(members) => Ok(describe(members)),
@@ -262,12 +263,12 @@ pub fn remove(data_dir: &Path, node: NodeId) -> Result<()> {
     ask(data_dir, &Request::Remove(node)).map(drop)
 }
 
-/// Gives the superuser a password, whatever it had.
+/// Sets the superuser's password, without requiring the old one.
 pub fn set_password(data_dir: &Path, password: String) -> Result<()> {
     ask(data_dir, &Request::SetPassword(password)).map(drop)
 }
 
-/// Moves the lead to a node, or to the most suitable other one. Gives the new leader.
+/// Transfers the leadership to the node `to`, or else to the most suitable other node. Returns the new leader.
 pub fn transfer(data_dir: &Path, to: Option<NodeId>) -> Result<NodeId> {
     let leader = || {
         let leader = status(data_dir)?.into_iter().find(|n| n.role == "leader");

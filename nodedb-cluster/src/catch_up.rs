@@ -28,15 +28,15 @@ struct Hold {
     was_logged: bool,
 }
 
-/// The holds of a leader, by node.
+/// A leader's holds on its Raft log, by node. A hold keeps the entries that a node needs to catch up after a snapshot.
 #[derive(Default)]
 pub struct Holds(Mutex<BTreeMap<NodeId, Hold>>);
 
-/// Holds the log while a snapshot is sent.
+/// A guard that keeps Raft log entries from being removed while a snapshot is sent.
 pub struct Sending<'a> {
     holds: &'a Holds,
     node: NodeId,
-    /// Set this when the node has the snapshot. The hold then outlives this value.
+    /// Set this to true once the node has received the snapshot. The hold on the log then outlives this guard.
     pub has_arrived: bool,
 }
 
@@ -56,7 +56,8 @@ impl Drop for Sending<'_> {
 }
 
 impl Holds {
-    /// Holds the entries after a snapshot's position. A node that was abandoned stays so until the result is dropped.
+    /// Starts to retain the entries after a snapshot's position for a node. If the node was abandoned, it stays abandoned
+    /// until the result is dropped.
     pub fn begin(&self, node: NodeId, after: u64) -> Sending<'_> {
         let mut all = lock(&self.0);
         let earlier = all.remove(&node);
@@ -82,8 +83,8 @@ impl Holds {
         all.get(&node).is_some_and(|hold| hold.is_abandoned)
     }
 
-    /// Follows the nodes that have their snapshots. `matched` gives the last entry that a node has, or `None` if the node
-    /// needs no hold any more.
+    /// Advances the holds of the nodes that have received their snapshots. `matched` returns the last entry that a node
+    /// has, or `None` if the node no longer needs a hold.
     pub fn advance(&self, matched: impl Fn(NodeId) -> Option<u64>) {
         lock(&self.0).retain(|node, hold| {
             if hold.senders > 0 {
@@ -99,8 +100,8 @@ impl Holds {
         });
     }
 
-    /// The last entry up to `unneeded` that no hold needs. `forced` is called if a hold is in the way, and gives the last
-    /// entry that must go for want of room.
+    /// Returns the last entry up to `unneeded` that no hold retains. If a hold is in the way, `forced` is called. It
+    /// returns the last entry that must be removed for lack of space.
     pub fn limit(&self, unneeded: u64, forced: impl Fn() -> u64) -> u64 {
         let mut limit = unneeded;
         for (node, hold) in lock(&self.0).iter_mut() {

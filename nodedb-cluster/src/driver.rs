@@ -21,7 +21,7 @@ use crate::link::{Body, Command, Link};
 use crate::shared::{Event, Shared};
 use crate::types::{Entry, LeaderId, NodeId, Position, lock};
 
-/// For so long after a follower has heard from its leader, it votes for no other node.
+/// The leader's lease. A follower votes for no other node for this long after it has heard from its leader.
 pub const LEASE: Duration = Duration::from_millis(1000);
 /// The leader relies on less, because monotonic clocks drift.
 const TRUSTED_LEASE: Duration = Duration::from_millis(950);
@@ -31,10 +31,10 @@ const POLL: Duration = Duration::from_millis(100);
 /// After a handover the node lets the others elect a leader for so long.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(3);
 
-/// What the server asks of the driver.
+/// A command from the server to the Raft driver.
 pub enum Order {
     BeginTenure,
-    /// Ends the tenure, and then says so. Another node is asked to lead: this one, or the most suitable.
+    /// Ends the tenure and then signals the sender. The given node, or else the most suitable one, is asked to lead.
     HandOver(Option<NodeId>, oneshot::Sender<()>),
     Check,
 }
@@ -312,7 +312,7 @@ impl Driver {
 }
 
 impl Shared {
-    /// Gives the lead away while the node has no cores, and so no driver.
+    /// Transfers the leadership if this node was elected while it is still loading, and so has no cores and no driver.
     pub async fn hand_over_if_loading(&self) {
         let is_loading = self.is_elected() && self.cores().is_none() && !self.is_handing_over();
         if is_loading && let Some(successor) = self.successor() {

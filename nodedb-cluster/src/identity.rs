@@ -34,7 +34,7 @@ const TOKEN_PREFIX: &str = "ndb1-";
 pub struct Identity {
     pub cluster: u64,
     pub node: NodeId,
-    /// The certificates and their keys are DER.
+    /// The certificate of the cluster's certificate authority. All certificates and keys of an identity are in DER.
     pub authority: Vec<u8>,
     authority_key: Vec<u8>,
     certificate: Vec<u8>,
@@ -42,7 +42,7 @@ pub struct Identity {
     join_secret: [u8; 16],
 }
 
-/// What a new node needs to trust a cluster, and to be admitted.
+/// A join token, with which a new node verifies the cluster and is admitted to it.
 #[derive(Serialize, Deserialize)]
 pub struct Token {
     pub cluster: u64,
@@ -61,7 +61,7 @@ fn hash(bytes: &[u8]) -> [u8; 20] {
     hash.as_ref()[..20].try_into().expect("it has 32 bytes")
 }
 
-/// The name in a node's certificate. Every node also has that of node 0.
+/// Returns the server name in a node's certificate. Every certificate also has the name of node 0.
 pub fn server_name(cluster: u64, node: NodeId) -> ServerName<'static> {
     let name = format!("node-{node}.cluster-{cluster:016x}.invalid");
     ServerName::try_from(name).expect("it is a host name")
@@ -76,7 +76,7 @@ fn authority_parameters(cluster: u64) -> CertificateParams {
 }
 
 impl Identity {
-    /// The identity of a node in a new cluster.
+    /// Creates a new cluster authority, and the identity of a node in that cluster.
     pub fn create(node: NodeId) -> io::Result<Identity> {
         let cluster = u64::from_le_bytes(random()?);
         let key = KeyPair::generate().map_err(invalid)?;
@@ -93,7 +93,7 @@ impl Identity {
         authority.issue(node)
     }
 
-    /// The identity of another node of this cluster.
+    /// Issues an identity for another node of this cluster.
     pub fn issue(&self, node: NodeId) -> io::Result<Identity> {
         let issue = || {
             let authority_key = KeyPair::try_from(&self.authority_key[..])?;
@@ -130,12 +130,13 @@ impl Identity {
         format!("{TOKEN_PREFIX}{text}")
     }
 
-    /// Whether a joining node knows the secret. Comparing hashes says nothing about it through the time taken.
+    /// Whether a joining node has presented the right secret. It compares hashes, so the timing reveals nothing about the
+    /// secret.
     pub fn admits(&self, secret: &[u8; 16]) -> bool {
         hash(secret) == hash(&self.join_secret)
     }
 
-    /// Whether a verified certificate is that of this node of the cluster.
+    /// Whether a verified certificate belongs to the member `node` of this cluster.
     pub fn is_of(&self, certificate: &CertificateDer<'_>, node: NodeId) -> bool {
         let name = server_name(self.cluster, node);
         let parsed = ParsedCertificate::try_from(certificate);
@@ -147,7 +148,7 @@ impl Identity {
         Ok((vec![self.certificate.clone().into()], key))
     }
 
-    /// Accepts clients without a certificate too. Those may only ask to join.
+    /// Creates the node's TLS acceptor. It also accepts clients without a certificate, which may only ask to join.
     pub fn acceptor(&self) -> io::Result<TlsAcceptor> {
         let roots = roots(&self.authority)?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider());
@@ -175,7 +176,8 @@ impl Token {
         decode(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()
     }
 
-    /// Connects without a certificate to the nodes of an authority. `None` if it is not the token's.
+    /// Creates a TLS connector without a client certificate, which trusts the nodes signed by `authority`. Returns `None`
+    /// if that authority does not match the token.
     pub fn connector(&self, authority: &[u8]) -> Option<TlsConnector> {
         let is_own = hash(authority) == self.authority_hash;
         is_own.then(|| connector(authority, None).ok())?
@@ -229,5 +231,5 @@ pub fn read_file<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
     }
 }
 
-/// Where the running node listens for other nodes.
+/// The name of the file with the address at which the running node listens for other nodes.
 pub(crate) const ADDRESS_FILE: &str = "address";

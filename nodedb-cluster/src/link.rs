@@ -29,18 +29,18 @@ const CEILING_RENEWAL_MS: u64 = 1_000;
 /// Timestamps that a leader may take beyond its ceiling before an entry raises it.
 const CEILING_MARGIN: u64 = 1 << 23;
 
-/// What an entry of the Raft log says.
+/// The payload of an entry in the Raft log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// A tenure begins. Its id is random.
     Begin { tenure: u64, ceiling: u64 },
     Step {
         tenure: u64,
-        /// Counts the tenure's steps from 1.
+        /// The step's sequence number within the tenure, from 1.
         number: u64,
-        /// See [`Clock::set_ceiling`].
+        /// The ceiling of the leader's commit clock. See [`Clock::set_ceiling`].
         ceiling: u64,
-        /// Earlier entries have all commits up to this timestamp, with their outcomes.
+        /// The closed timestamp. Earlier entries contain all commits up to it, with their outcomes.
         closed: u64,
         body: Body,
     },
@@ -60,7 +60,7 @@ impl fmt::Display for Command {
     }
 }
 
-/// Which entry is expected next.
+/// The current tenure and its last accepted step, which determine the entry that is expected next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sequence {
     tenure: u64,
@@ -69,16 +69,16 @@ pub struct Sequence {
     ceiling: u64,
 }
 
-/// Faults that a node has on purpose, so that the tests can show that they would notice them.
+/// Faults to inject into a node, so that the tests can prove that they detect them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
-    /// Cores hear of a commit when it is proposed.
+    /// Tells the cores that an entry is committed as soon as it is proposed, before a quorum has it.
     pub answer_before_quorum: bool,
-    /// Steps count whatever their tenure and number, and only a new term ends a tenure.
+    /// Applies entries regardless of their tenure and step number. Only a new Raft term ends a tenure.
     pub ignore_numbers: bool,
     /// A leader answers without knowing that a majority follows it.
     pub no_lease_check: bool,
-    /// The cores get no entries, so they lag.
+    /// Delivers no entries to the cores, so that they lag.
     pub feed_nothing: bool,
 }
 
@@ -103,7 +103,7 @@ struct Unapplied {
     closed: CommitTs,
 }
 
-/// The digests of one check, as far as the cores have sent them.
+/// The digests of one `CHECK CLUSTER` entry that the cores have sent so far.
 #[derive(Clone, Debug, Default)]
 pub struct Checked {
     pub index: u64,
@@ -111,12 +111,13 @@ pub struct Checked {
     cores: usize,
 }
 
-/// See the module.
+/// Connects one set of cores to the replicated log. It turns their WAL records into entries, and delivers committed entries
+/// to them.
 pub struct Link {
     ends: RaftEnds,
     clock: Arc<Clock>,
     pub faults: Faults,
-    /// [`EAGER_BYTES`], unless a test wants more entries in flight.
+    /// The threshold [`EAGER_BYTES`]. A test can change it to get more entries in flight.
     pub eager_bytes: usize,
     sequence: Sequence,
     tenure: Option<Tenure>,
@@ -141,7 +142,8 @@ pub fn closed_timestamp(clock: &Clock, low: &[Arc<LowMark>]) -> CommitTs {
 }
 
 impl Link {
-    /// The cores' WALs have all entries up to `index`, after which the log expects `sequence`.
+    /// Creates a link for cores whose WALs hold all entries up to `index`. `sequence` is the step that the log expects
+    /// after that entry.
     pub fn new(ends: RaftEnds, clock: Arc<Clock>, index: u64, sequence: Sequence) -> Link {
         Link {
             delivered: vec![0; ends.deliveries.len()],
@@ -169,7 +171,7 @@ impl Link {
         self.sequence
     }
 
-    /// The last entry that was fed.
+    /// The index of the last entry that was fed to the cores.
     pub fn fed(&self) -> u64 {
         self.fed
     }
@@ -179,12 +181,12 @@ impl Link {
         self.applied
     }
 
-    /// After a restart, the entries after this one must be fed again.
+    /// The index of the entry after which feeding must resume after a restart.
     pub fn resumable(&self) -> u64 {
         self.resumable
     }
 
-    /// A follower's cores have applied all commits up to this timestamp.
+    /// The timestamp up to which a follower's cores have applied all commits.
     pub fn closed(&self) -> CommitTs {
         self.closed
     }
@@ -194,7 +196,7 @@ impl Link {
         self.tenure.is_some()
     }
 
-    /// Whether its first entry is committed and fed.
+    /// Whether the first entry of this link's tenure is committed and was fed to the cores.
     pub fn is_leading(&self) -> bool {
         self.tenure.as_ref().is_some_and(|tenure| tenure.has_begun)
     }
@@ -215,7 +217,8 @@ impl Link {
             && self.ends.deliveries.iter().all(|ring| !ring.is_full())
     }
 
-    /// Passes on the next committed entry; `None` for one of Raft's own. [`Link::has_room`] must hold.
+    /// Delivers the next committed entry to the cores. `command` is `None` for an entry that is internal to Raft.
+    /// [`Link::has_room`] must hold.
     pub fn feed(&mut self, index: u64, command: Option<&Command>) {
         assert_eq!(index, self.fed + 1, "entries are fed in order");
         self.fed = index;
@@ -343,7 +346,7 @@ impl Link {
         }
     }
 
-    /// The first entry of this link's only tenure. `id` is random, and `wall_ms` the time since 1970.
+    /// Starts this link's only tenure and returns its first entry. `id` is random, and `wall_ms` is the time since 1970.
     pub fn begin(&mut self, id: u64, wall_ms: u64) -> Command {
         assert!(self.tenure.is_none(), "cores lead once");
         self.tenure = Some(Tenure {
@@ -367,12 +370,13 @@ impl Link {
         ((wall_ms + CEILING_LEAD_MS) << 16).max(self.clock.now().0 + CEILING_MARGIN)
     }
 
-    /// Makes the next step a check. Does nothing without a tenure.
+    /// Requests that the next entry be a `CHECK CLUSTER` entry. Does nothing without a tenure.
     pub fn want_check(&mut self) {
         self.tenure.iter_mut().for_each(|t| t.wants_check = true);
     }
 
-    /// Takes what the cores have sent, up to the size of an entry. Returns the digests of a check that this completes.
+    /// Collects the messages that the cores have sent, up to the size of one entry. Returns the digests of a check if they
+    /// are now complete.
     pub fn gather(&mut self) -> Option<Checked> {
         let mut complete = None;
         let mut has_taken = true;

@@ -19,7 +19,8 @@ use crate::types::{NodeId, lock};
 use crate::wire::{Member, Request, Response};
 
 const STATUS_EVERY: Duration = Duration::from_secs(1);
-/// The same while a node is a learner or has a problem, and the pause of the monitor then.
+/// The interval between status requests while a node is a learner or has a problem. It is also the monitor's pause during
+/// that time.
 const STATUS_SOON: Duration = Duration::from_millis(200);
 /// The position that the WALs hold is saved this often. A start reads the entries after it again.
 const SAVE_EVERY: Duration = Duration::from_secs(2);
@@ -28,7 +29,7 @@ const FREE_SPACE_DIVISOR: u64 = 2;
 /// A learner whose cores are at most so far behind becomes a voter.
 const CAUGHT_UP_MS: u64 = 1_000;
 
-/// `log_bytes_max`: how much log is kept for nodes that are behind.
+/// Runs the node's periodic cluster work. `log_bytes_max` is the amount of log that is kept for nodes that are behind.
 pub async fn run(shared: Arc<Shared>, log_bytes_max: u64) {
     let mut polls: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
     let mut roles = shared.raft().server_metrics();

@@ -35,7 +35,7 @@ const READ_POINT_MAX: Duration = Duration::from_secs(5);
 
 pub struct ClusterConfig {
     pub data_dir: PathBuf,
-    /// For the other nodes, and the address at which they reach it.
+    /// The socket on which this node listens for the other nodes.
     pub listener: std::net::TcpListener,
     pub address: String,
     pub clients: ClientAddresses,
@@ -52,7 +52,7 @@ pub struct Cluster {
     stop: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
 
-/// What listeners and sessions use, from any runtime.
+/// A handle to the cluster for listeners and sessions. It can be used from any runtime.
 #[derive(Clone)]
 pub struct Handle {
     shared: Arc<Shared>,
@@ -69,7 +69,7 @@ struct Reads {
     last: Option<(Instant, CommitTs, u64)>,
 }
 
-/// The failure for an error of the files in [`crate::FOLDER`].
+/// Converts an I/O error of the files in [`crate::FOLDER`] to a failure.
 pub fn failure(error: &io::Error) -> Failure {
     let code = match error.kind() {
         io::ErrorKind::InvalidData => SqlState::DataCorrupted,
@@ -202,7 +202,7 @@ impl Cluster {
         &self.handle
     }
 
-    /// False on a node that has joined and waits for its first snapshot.
+    /// Whether the node has data. It is false on a node that has joined and waits for its first snapshot.
     pub fn has_data(&self) -> bool {
         lock(&self.handle.shared.resumable).log_id.is_some()
     }
@@ -242,7 +242,7 @@ impl Cluster {
         self.order(Order::BeginTenure);
     }
 
-    /// Ends the tenure and asks another node to lead: this one, or the most suitable.
+    /// Ends the tenure, and asks the node `to`, or else the most suitable node, to lead.
     pub fn hand_over(&self, to: Option<NodeId>) {
         let (done, over) = oneshot::channel();
         self.order(Order::HandOver(to, done));
@@ -309,14 +309,14 @@ impl Handle {
         self.shared.view.borrow().leader
     }
 
-    /// Ends when [`Handle::leader`] no longer gives this node.
+    /// Waits until [`Handle::leader`] no longer returns `leader`.
     pub async fn leader_lost(&self, leader: NodeId) {
         let mut view = self.shared.view.subscribe();
         // The sender lives as long as `self`.
         let _ = view.wait_for(|view| view.leader != Some(leader)).await;
     }
 
-    /// Ends when a node does not answer, or was removed.
+    /// Waits until a node stops answering or is removed.
     pub async fn node_lost(&self, node: NodeId) {
         let mut view = self.shared.view.subscribe();
         // As above.
@@ -333,7 +333,7 @@ impl Handle {
         CommitTs(self.shared.progress.closed.load(Ordering::SeqCst))
     }
 
-    /// No entry that was committed since this node started has a later timestamp.
+    /// An upper bound for the timestamps of all entries that were committed since this node started.
     pub fn ceiling(&self) -> CommitTs {
         CommitTs(self.shared.progress.ceiling.load(Ordering::SeqCst))
     }
@@ -343,7 +343,8 @@ impl Handle {
         self.shared.connect(leader, Purpose::Relay).await
     }
 
-    /// The other end of [`Handle::dial_relay`]. Fails unless the other side is a member that answers. Gives its number.
+    /// Accepts a connection from [`Handle::dial_relay`], and returns it with the peer's node id. Fails unless the peer is a
+    /// reachable member.
     pub async fn accept_relay(&self, socket: TcpStream) -> io::Result<(Stream, NodeId)> {
         match wire::within(wire::CONNECT_MAX, serve::greet(&self.shared, socket)).await? {
             (stream, Hello::Member { node, .. })
@@ -398,7 +399,7 @@ impl Handle {
         }
     }
 
-    /// Compares the rows of all nodes with those of this leader. Commits wait while it hashes its own.
+    /// Compares the rows of all nodes with those of this leader. Commits wait while the leader hashes its own rows.
     pub async fn check(&self) -> Result<Vec<Difference>> {
         let own = self.clone();
         let check = async move {

@@ -79,7 +79,8 @@ async fn open(
     Ok(None)
 }
 
-/// Does the handshake. A [`Hello::Member`] that it returns is proven by a certificate.
+/// Performs the accepting side of the handshake. If it returns a [`Hello::Member`], the peer's certificate has proved that
+/// identity.
 pub async fn greet(shared: &Shared, socket: TcpStream) -> io::Result<(Stream, Hello)> {
     let mut stream = shared.tls.1.accept(socket).await?;
     let hello = wire::receive(&mut stream, GREETING_BYTES_MAX).await?;

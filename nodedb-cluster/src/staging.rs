@@ -18,7 +18,7 @@ use crate::wire::FilePiece;
 /// A receiver syncs after so many bytes, so that its log's syncs do not wait for gigabytes.
 const SYNC_BYTES: u64 = 16 << 20;
 
-/// What has arrived of a transfer.
+/// The progress of a snapshot transfer that is being received.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Staged {
     transfer: u64,
@@ -54,14 +54,14 @@ fn forget_progress(data_dir: &Path) -> io::Result<()> {
     File::open(data_dir.join(crate::FOLDER))?.sync_all()
 }
 
-/// Removes what has arrived.
+/// Removes the files of a partly received snapshot.
 pub fn discard(data_dir: &Path) -> io::Result<()> {
     forget_progress(data_dir)?;
     remove(&incoming(data_dir))
 }
 
 impl Staging {
-    /// Continues a transfer. What another one has left is removed.
+    /// Starts or resumes receiving a transfer. Files left by a different transfer are removed.
     pub fn open(data_dir: PathBuf, transfer: u64) -> io::Result<Staging> {
         let saved = read_file::<Staged>(&progress(&data_dir)).ok();
         let saved = saved.filter(|saved| saved.transfer == transfer);

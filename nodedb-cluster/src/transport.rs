@@ -21,7 +21,7 @@ use crate::wire::{self, Purpose, Request, Response, Stream, within};
 
 /// The time for an answer. After that the connection is given up: TCP would take long to recover from a partition.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// The same for entries, which the other node must sync.
+/// The timeout for the answer to a request that appends entries, which the other node must sync to disk.
 const APPEND_MAX: Duration = Duration::from_secs(5);
 
 type Call = (Request, oneshot::Sender<io::Result<Response>>);

@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 use crate::link::{Command, Sequence};
 
 openraft::declare_raft_types!(
-    /// A node is a number, and has the address at which the others reach it.
+    /// The type configuration for openraft. A node has a numeric id, and the address at which the others reach it.
     pub Types: D = Command, R = (), NodeId = NodeId, Node = BasicNode
 );
 
-/// Numbers begin at 1 and are never used again.
+/// The id of a cluster node. Ids begin at 1 and are never reused.
 pub type NodeId = u64;
 pub type Entry = EntryOf<Types>;
 pub type LeaderId = LeaderIdOf<Types>;
@@ -24,13 +24,13 @@ pub type LogId = LogIdOf<Types>;
 pub type Members = StoredMembershipOf<Types>;
 pub type Vote = VoteOf<Types>;
 
-/// The state after an entry, apart from the rows.
+/// The replicated state after a Raft log entry, apart from the rows.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Position {
-    /// `None` on a node that has joined and has no data yet.
+    /// The id of the log entry. `None` on a node that has joined and has no data yet.
     pub log_id: Option<LogId>,
     pub members: Arc<Members>,
-    /// The highest number that a node ever had.
+    /// The highest node id that was ever assigned.
     pub last_node: NodeId,
     pub sequence: Sequence,
 }
@@ -41,7 +41,7 @@ impl Position {
         self.log_id.map_or(0, |id| id.index)
     }
 
-    /// Moves to the next entry. The caller moves `sequence`.
+    /// Advances the position to `entry`, the next entry of the log. The caller must update `sequence`.
     pub fn advance(&mut self, entry: &Entry) {
         self.log_id = Some(entry.log_id);
         if let EntryPayload::Membership(members) = &entry.payload {
@@ -51,7 +51,7 @@ impl Position {
         }
     }
 
-    /// Whether the node was a member and is none now.
+    /// Whether the node was once a member and has been removed.
     pub fn is_removed(&self, node: NodeId) -> bool {
         node <= self.last_node && self.members.get_node(&node).is_none()
     }
@@ -78,7 +78,7 @@ pub fn invalid(what: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_string())
 }
 
-/// Locks a mutex whose holders cannot leave it half changed.
+/// Locks a mutex and ignores poisoning. Use it only if no holder can leave the data half changed.
 pub fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex
         .lock()

@@ -24,29 +24,29 @@ const VERSION: u16 = 2;
 /// The Raft group. All shards belong to one.
 const GROUP: u16 = 0;
 
-/// The longest message of a member, and of a client that has shown no certificate.
+/// The maximum size of a message from a member, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 pub const GREETING_BYTES_MAX: usize = 4 << 10;
-/// The time for opening a connection, with its handshake.
+/// The timeout for opening a connection, including its handshake.
 pub const CONNECT_MAX: Duration = Duration::from_secs(2);
 
 pub type Stream = TlsStream<TcpStream>;
 
-/// What a connection is for. It is said before TLS begins.
+/// The purpose of a connection between nodes. It is sent before TLS begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Purpose {
     /// A joining node fetches the certificate of the cluster's authority, without TLS.
     Authority = 1,
     Requests = 2,
-    /// It carries the bytes of a client.
+    /// The connection relays the bytes of a client.
     Relay = 3,
 }
 
 /// The first message over TLS.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Hello {
-    /// `address` is where the node listens. `ndb cluster` gives none.
+    /// The greeting of a cluster member. `address` is where the node listens; the command `ndb cluster` sends none.
     Member {
         node: NodeId,
         address: Option<String>,
@@ -57,7 +57,7 @@ pub enum Hello {
     },
 }
 
-/// Where clients reach a node.
+/// The addresses at which clients reach a node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ClientAddresses {
     pub pg: String,
@@ -65,24 +65,24 @@ pub struct ClientAddresses {
     pub native: String,
 }
 
-/// What a node says about itself, once a second.
+/// The status that a node reports about itself once a second.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Status {
     pub clients: ClientAddresses,
-    /// Why it should not lead.
+    /// The reason why the node should not lead, if there is one.
     pub problem: Option<String>,
-    /// The collections that it has set aside. `None` while it loads its data.
+    /// The collections that the node has set aside. `None` while it loads its data.
     pub set_aside: Option<Vec<u32>>,
-    /// The last entry of its log that is committed, and the last that its cores have applied.
+    /// The index of the last committed entry in the node's log.
     pub committed: u64,
     pub applied: u64,
-    /// How far its cores are behind the cluster, in milliseconds.
+    /// How far the node's cores are behind the cluster, in milliseconds.
     pub lag_ms: u64,
     pub wall_ms: u64,
     pub version: String,
 }
 
-/// A table in a shard: the shard, the collection, the shard's LSN, the rows and their hash.
+/// The digest of a table in one shard: the shard, the collection, the shard's LSN, the number of rows and their hash.
 pub type TableDigest = (u16, u32, u64, u64, u64);
 
 #[derive(Serialize, Deserialize)]
@@ -91,7 +91,8 @@ pub enum Request {
     Vote(VoteRequest<Types>),
     PreVote(VoteRequest<Types>),
     TransferLeader(TransferLeaderRequest<Types>),
-    /// It is answered with [`Response::Staged`]. Then [`Piece`]s follow, and the final response.
+    /// Starts a snapshot transfer. The receiver answers with [`Response::Staged`]. Then the [`Piece`]s follow, and the
+    /// final response.
     Snapshot(Transfer),
     /// The leader has no room for the log that the receiver needs after its snapshot.
     Abandon,
@@ -112,7 +113,7 @@ pub enum Response {
     Append(AppendEntriesResponse<Types>),
     Vote(VoteResponse<Types>),
     TransferLeader(TransferLeaderResponse<Types>),
-    /// The receiver has so many pieces of this snapshot already.
+    /// The number of pieces of this snapshot that the receiver already has.
     Staged(u64),
     Snapshot(SnapshotResponse<Types>),
     Status(Status),
@@ -124,7 +125,7 @@ pub enum Response {
     Nodes(Vec<Member>),
     Joined(Box<Identity>),
     Done,
-    /// Ask again: this node, if it is given, or else the same one.
+    /// The sender must repeat the request: to the given node, or else to the same node.
     Retry(Option<(NodeId, String)>),
     Refused(String),
     /// The sender is no longer a member.
@@ -138,7 +139,7 @@ pub struct Member {
     pub address: String,
     pub is_voter: bool,
     pub is_leader: bool,
-    /// Its last answer, and whether that is recent.
+    /// The member's last reported status, if it has answered.
     pub status: Option<Status>,
     pub is_reachable: bool,
 }
@@ -146,7 +147,7 @@ pub struct Member {
 /// A snapshot that is being sent.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Transfer {
-    /// Random. It stays the same when the transfer is resumed.
+    /// The random id of the transfer. It stays the same when the transfer is resumed.
     pub id: u64,
     pub vote: Vote,
     pub position: Position,
@@ -156,7 +157,7 @@ pub struct Transfer {
 /// Bytes of a file of a snapshot.
 #[derive(Serialize, Deserialize)]
 pub struct FilePiece {
-    /// Relative to the data directory.
+    /// The file's path, relative to the data directory.
     pub name: String,
     pub offset: u64,
     pub bytes: Blob,

@@ -18,13 +18,13 @@ use nodedb_types::{Failure, Result};
 use crate::catalog::Published;
 use crate::node::Worker;
 
-/// Work that the node does on its own account.
+/// A job that the node runs in the background on its own behalf.
 pub trait BackgroundJob: Send {
     /// Makes one pass. Between its transactions it must check [`JobContext::must_stop`].
     fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>>;
 }
 
-/// What one run of a job works with.
+/// The context for one run of a background job.
 #[derive(Clone)]
 pub struct JobContext {
     pub worker: Rc<Worker>,
@@ -33,7 +33,7 @@ pub struct JobContext {
 }
 
 impl JobContext {
-    /// The same in the database of this catalog.
+    /// Returns a copy of this context that works in the database of `catalog`.
     pub fn with_catalog(&self, catalog: Arc<Published>) -> JobContext {
         JobContext {
             worker: self.worker.with_catalog(catalog),
@@ -112,10 +112,10 @@ impl BackgroundJob for HeldAfterRestore {
     }
 }
 
-/// A run that is ready to be started on a worker.
+/// One run of a background job, ready to be started on a worker.
 pub type JobTask = Box<dyn FnOnce(Rc<Worker>) -> LocalBoxFuture<'static, ()> + Send>;
 
-/// Passes a run to a worker.
+/// A function that passes a run of a background job to a worker.
 pub type Spawn = Box<dyn Fn(JobTask) -> Result<()> + Send + Sync>;
 
 /// Holds the jobs, with their state between runs.

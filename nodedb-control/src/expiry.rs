@@ -77,9 +77,11 @@ impl KeyOperation for Collect {
     }
 }
 
-/// Tables in which a protocol keeps the items of a key beside the key's own row, as RESP does.
+/// Lets the expiry job handle a protocol that stores a key's items in separate tables, apart from the key's own row, as
+/// RESP does.
 pub trait KeyTables: Sync {
-    /// All tables of the keys that `collection` holds; `None` if it is not such a table.
+    /// Returns all tables that store data for the keys in `collection`. `None` if `collection` is not a key table of this
+    /// protocol.
     fn tables(&self, catalog: &Snapshot, collection: &Collection) -> Option<Arc<[CollectionId]>>;
 
     /// The operation that deletes an expired key, given the key bytes of its row.

@@ -9,18 +9,18 @@ use std::pin::Pin;
 use futures::future::{Either, LocalBoxFuture, select};
 use nodedb_bridge::share::Claimant;
 
-/// Tasks and sleep. One per worker, never shared between threads.
+/// Spawns tasks and provides timers. Each worker has its own, which is never shared between threads.
 pub trait Runtime {
-    /// Runs a task to its end on this thread, whatever becomes of the caller.
+    /// Spawns a task on this thread. It runs to its end even if the caller is dropped.
     fn spawn(&self, task: LocalBoxFuture<'static, ()>);
 
-    /// Counts the time of the calling task, and of the tasks that it spawns from now on, for this claimant (B2).
+    /// Charges the time of the calling task, and of the tasks that it spawns from now on, to this claimant (B2).
     fn work_for(&self, _claimant: Claimant) {}
 
     /// Ready once the monotone clock (`TimeSource::monotonic_ns`) has reached `ns`.
     fn sleep_until(&self, ns: u64) -> LocalBoxFuture<'static, ()>;
 
-    /// Nanoseconds of the monotone clock.
+    /// Returns the current time of the monotonic clock, in nanoseconds.
     fn now_ns(&self) -> u64;
 
     /// Ready after the other tasks of this thread have had a chance to run.
@@ -29,7 +29,7 @@ pub trait Runtime {
     }
 }
 
-/// Runs `task` until it is done or the clock has reached `deadline_ns`; `None` then.
+/// Awaits `task` with a deadline. Returns `None` if the clock reaches `deadline_ns` first.
 pub async fn until<F: Future>(
     runtime: &dyn Runtime,
     deadline_ns: Option<u64>,
@@ -45,10 +45,10 @@ pub async fn until<F: Future>(
     }
 }
 
-/// The answer of a task that runs on its own. Dropping it does not stop the task.
+/// A handle for awaiting the result of a spawned task. Dropping it does not stop the task.
 pub struct Spawned<T>(futures::channel::oneshot::Receiver<T>);
 
-/// Runs `task` on its own; its answer can be awaited or left alone.
+/// Spawns `task`, and returns a handle to its result. The handle may be awaited or dropped.
 pub fn spawn<T: 'static>(
     runtime: &dyn Runtime,
     task: impl Future<Output = T> + 'static,

@@ -13,12 +13,12 @@ use std::time::Duration;
 use nodedb_types::{Failure, SqlState};
 use tokio::sync::watch;
 
-/// How long statements that run may go on.
+/// How long running statements may continue after a shutdown has begun.
 pub const GRACE: Duration = Duration::from_secs(2);
-/// How long a client that reads slowly is waited for, to be told.
+/// How long a shutdown waits for a slow client to receive its final error.
 pub const FAREWELL: Duration = Duration::from_secs(1);
 
-/// How far the end has come.
+/// The stage that the node's shutdown has reached.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Stage {
     Running,
@@ -26,7 +26,7 @@ pub enum Stage {
     Over,
 }
 
-/// Shared by all who end with the node.
+/// The shutdown state of the node, shared by all listeners and workers.
 pub struct Shutdown {
     stage: watch::Sender<Stage>,
     /// The stage is no longer running; read for every message.
@@ -43,7 +43,7 @@ impl Default for Shutdown {
 }
 
 impl Shutdown {
-    /// Goes on to a stage; never back.
+    /// Advances the shutdown to the stage `to`. The stage never moves backwards.
     pub fn advance(&self, to: Stage) {
         self.begun.store(to != Stage::Running, Ordering::SeqCst);
         self.stage.send_if_modified(|stage| {
@@ -57,14 +57,14 @@ impl Shutdown {
         self.begun.load(Ordering::SeqCst)
     }
 
-    /// Waits until a stage has come.
+    /// Waits until the shutdown has reached `stage`.
     pub async fn reached(&self, stage: Stage) {
         // The sender is not dropped while it is borrowed here.
         let _ = self.stage.subscribe().wait_for(|now| *now >= stage).await;
     }
 
-    /// Awaits a connection's work. `None` when the node stops before its end: as soon as the
-    /// connection `is_idle`, or when the grace is over.
+    /// Awaits a connection's work. Returns `None` if a shutdown interrupts it, which happens as soon as `is_idle` returns
+    /// true or the grace period is over.
     pub async fn unless_begun<T>(
         &self,
         work: impl Future<Output = T>,
@@ -91,7 +91,7 @@ impl Shutdown {
     }
 }
 
-/// What a client is told whose connection ends.
+/// The error for a client whose connection the server terminates.
 pub fn terminated() -> Failure {
     Failure::new(
         SqlState::AdminShutdown,
@@ -99,7 +99,7 @@ pub fn terminated() -> Failure {
     )
 }
 
-/// What a client is told that comes too late.
+/// The error for a client that arrives while the server is shutting down.
 pub fn stopping() -> Failure {
     Failure::new(SqlState::AdminShutdown, "the server is shutting down")
 }

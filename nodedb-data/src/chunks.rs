@@ -18,7 +18,8 @@ const CHUNK: usize = 256;
 /// Entries of a map, on average, above which one is split.
 const MAP_ENTRIES: usize = 256;
 
-/// Items in the order in which they were pushed, taken from either end.
+/// A list that is stored in chunks, so that it grows and shrinks in small steps. Items keep their insertion order and can
+/// be removed from either end.
 #[derive(Debug)]
 pub struct Chunks<T> {
     /// All but the first and the last have [`CHUNK`] items. None is empty but an only one.
@@ -77,7 +78,7 @@ impl<T> Chunks<T> {
         item
     }
 
-    /// Drops some of the last items; false when nothing is left.
+    /// Drops the last chunk of items, so that a large list can be freed in steps. Returns false if nothing was left.
     pub fn drop_some(&mut self) -> bool {
         self.chunks.pop_back().is_some()
     }
@@ -99,7 +100,7 @@ impl<T> Chunks<T> {
         }
     }
 
-    /// The items from place `at` on.
+    /// Iterates over the items from index `at` on.
     pub fn iter_from(&self, at: usize) -> impl Iterator<Item = &T> {
         let (chunk, place) = self.split(at);
         let first = self.chunks.get(chunk);
@@ -107,7 +108,7 @@ impl<T> Chunks<T> {
         first.chain(self.chunks.iter().skip(chunk + 1).flatten())
     }
 
-    /// How many items at the beginning satisfy `before`, behind which none does.
+    /// Returns the number of leading items that satisfy `before`, by binary search. No later item may satisfy it.
     pub fn partition_point(&self, before: impl Fn(&T) -> bool) -> usize {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -137,8 +138,8 @@ impl<T> std::ops::IndexMut<usize> for Chunks<T> {
     }
 }
 
-/// Hashes a key in one go, which for short ones is several times cheaper than in a stream. Each map has a random
-/// seed, so that clients cannot choose keys that collide.
+/// A hasher that hashes a key in one call, which for short keys is several times cheaper than streaming. Each map has a
+/// random seed, so that clients cannot choose keys that collide.
 #[derive(Clone, Copy)]
 pub struct KeyHasher(u64);
 
@@ -230,7 +231,7 @@ impl<K: Hash + Eq, V, S: BuildHasher + Clone> SplitMap<K, V, S> {
         self.maps[at].get_mut(key)
     }
 
-    /// Gives the value that was there.
+    /// Inserts a value, and returns the previous value of the key, if any.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         if self.len >= self.maps.len() * MAP_ENTRIES {
             self.split();
@@ -267,7 +268,7 @@ impl<K: Hash + Eq, V, S: BuildHasher + Clone> SplitMap<K, V, S> {
         self.len == 0
     }
 
-    /// Drops some of the entries; false when there is none.
+    /// Drops some of the entries, so that a large map can be freed in steps. Returns false if nothing was left.
     pub fn drop_some(&mut self) -> bool {
         let dropped = self.maps.pop();
         self.len -= dropped.as_ref().map_or(0, HashMap::len);

@@ -29,7 +29,7 @@ use crate::pace::Budget;
 
 pub type LocalFuture = Pin<Box<dyn Future<Output = ()>>>;
 
-/// Tasks of one core at a time; requests wait in their rings beyond half of it (B1).
+/// The maximum number of tasks on one core. Once half of it is reached, new requests wait in their rings (B1).
 pub const TASKS_MAX: usize = 1 << 16;
 const WORDS: usize = TASKS_MAX / 64;
 /// How often a turn looks for tasks that became ready in it: from a flush over applying to the
@@ -121,12 +121,12 @@ struct Slot {
     waker: Waker,
 }
 
-/// What the panic of a task means.
+/// The kind of a task, which decides what happens if the task panics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TaskKind {
-    /// One request fails.
+    /// A task that serves a request. Its panic fails only that request.
     Request,
-    /// The core must stop.
+    /// A background task. Its panic stops the core.
     Background,
 }
 
@@ -175,12 +175,13 @@ impl Executor {
         Spawner(self.spawned.clone())
     }
 
-    /// Tasks that have not ended.
+    /// The number of tasks that have not ended.
     pub fn tasks(&self) -> usize {
         self.slots.len() - self.free.len() + self.spawned.borrow().len()
     }
 
-    /// True when another request may be taken: each may start a task of its own, a reading.
+    /// Whether the core may accept another request. Half of the slots stay free, because each request may start a second
+    /// task for a read.
     pub fn has_room(&self) -> bool {
         self.tasks() < TASKS_MAX / 2
     }
@@ -226,8 +227,8 @@ impl Executor {
         self.poll(slot);
     }
 
-    /// Polls the tasks that are ready, and those that become ready by it, for some rounds or until
-    /// the budget is spent; calls `between` after each round. True when it did anything.
+    /// Polls the ready tasks, and the tasks that they wake, for a few rounds or until the budget is spent. Calls `between`
+    /// after each round. Returns true if it did any work.
     pub fn run(&mut self, budget: &Budget, mut between: impl FnMut()) -> bool {
         self.start_spawned();
         let is_behind = !self.queue.is_empty();
@@ -296,7 +297,7 @@ impl Executor {
     }
 }
 
-/// What a panic said.
+/// Returns the message of a panic.
 pub fn message_of(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
@@ -317,13 +318,14 @@ thread_local! {
     static ENDS: Cell<PanicScope> = const { Cell::new(PanicScope::Process) };
 }
 
-/// From now on this thread simulates cores.
+/// Marks this thread as one that simulates cores. From now on, a panic under a [`Critical`] guard ends only the simulated
+/// core, not the process.
 pub fn simulate() {
     ENDS.set(PanicScope::Core);
 }
 
-/// Ends the process if it is dropped by a panic: what it guards changes rows or the log, and must
-/// never be left half done.
+/// A guard that aborts the process if it is dropped by a panic. It protects changes to rows or to the log, which must never
+/// be left half done.
 pub struct Critical;
 
 impl Drop for Critical {
@@ -338,7 +340,7 @@ impl Drop for Critical {
     }
 }
 
-/// Goes on in the next turn.
+/// Yields, so that the task continues in the core's next turn.
 pub fn next_turn() -> impl Future<Output = ()> {
     let mut waited = false;
     std::future::poll_fn(move |context| {
@@ -401,7 +403,7 @@ impl Timers {
         self.now_ns.get()
     }
 
-    /// Sets the clock and wakes whose time has come.
+    /// Sets the clock and wakes the tasks whose deadlines have passed.
     pub fn advance(&self, now_ns: u64) {
         self.now_ns.set(now_ns);
         let mut waiting = self.waiting.borrow_mut();
@@ -420,7 +422,7 @@ impl Timers {
             .map(|(key, _)| key.0)
     }
 
-    /// Ends at `at_ns`, or never for `None`.
+    /// Returns a future that completes at `at_ns`, or never if that is `None`.
     pub fn until(&self, at_ns: Option<u64>) -> Sleep<'_> {
         Sleep {
             timers: self,
@@ -430,7 +432,7 @@ impl Timers {
     }
 }
 
-/// See [`Timers::until`].
+/// The future that [`Timers::until`] returns.
 pub struct Sleep<'a> {
     timers: &'a Timers,
     at_ns: Option<u64>,
@@ -469,7 +471,7 @@ impl Drop for Sleep<'_> {
     }
 }
 
-/// Waits for either; true when the first ended (it is looked at first).
+/// Waits until one of two futures completes. Returns true if it was `a`, which is polled first.
 pub async fn first_of(a: impl Future<Output = ()>, b: impl Future<Output = ()>) -> bool {
     let (mut a, mut b) = (std::pin::pin!(a), std::pin::pin!(b));
     std::future::poll_fn(|context| {

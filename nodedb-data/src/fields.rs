@@ -10,7 +10,7 @@ use nodedb_types::{Failure, Result, SqlState, Surrogate};
 #[derive(Clone, Copy)]
 pub struct Fields<'a>(&'a [u8]);
 
-/// What a payload that cannot be read is reported as.
+/// Creates the XX001 error for a WAL record whose payload cannot be read.
 pub fn malformed(what: &str) -> Failure {
     Failure::new(
         SqlState::DataCorrupted,
@@ -56,7 +56,7 @@ impl<'a> Fields<'a> {
         Surrogate::new(self.u32()?).ok_or_else(|| malformed("it names row 0"))
     }
 
-    /// A string with its length in two bytes.
+    /// Reads a string that has a two-byte length prefix.
     pub fn text(&mut self) -> Result<String> {
         let len = usize::from(self.u16()?);
         let bytes = self.bytes(len)?;
@@ -64,7 +64,7 @@ impl<'a> Fields<'a> {
         Ok(text.to_owned())
     }
 
-    /// Nothing may be left.
+    /// Fails with XX001 if the payload has unread bytes.
     pub fn end(&self) -> Result<()> {
         match self.0 {
             [] => Ok(()),

@@ -54,7 +54,7 @@ pub async fn create(io: &IoHandle, data_dir: &Path) -> Result<(), IoError> {
     }
 }
 
-/// Enters a file that is durable and not empty.
+/// Adds a file to the inventory. The file must be durable and not empty.
 pub async fn add(io: &IoHandle, file: &Path) -> Result<(), IoError> {
     let Some((inventory, entry)) = entry_of(file) else {
         return Ok(());
@@ -70,7 +70,7 @@ pub async fn add(io: &IoHandle, file: &Path) -> Result<(), IoError> {
     optional(added.await)
 }
 
-/// Enters those of the files that have no entry yet.
+/// Adds each of these files to the inventory, unless it is listed already.
 pub async fn complete(io: &IoHandle, data_dir: &Path, files: &[PathBuf]) -> Result<(), IoError> {
     let known: BTreeSet<PathBuf> = list(io, data_dir).await?.into_iter().collect();
     for file in files.iter().filter(|file| !known.contains(*file)) {
@@ -118,7 +118,7 @@ async fn has_content(io: &IoHandle, path: &Path) -> Result<bool, IoError> {
     Ok(bytes? > 0)
 }
 
-/// The files that have an entry, and are absent or empty.
+/// Returns the files that the inventory lists but that are absent or empty.
 pub async fn missing(io: &IoHandle, data_dir: &Path) -> Result<Vec<PathBuf>, IoError> {
     let mut missing = Vec::new();
     for file in list(io, data_dir).await? {

@@ -27,7 +27,7 @@ use crate::pace::Budget;
 use crate::rows::Rows;
 use crate::store::row_log::pieces::PIECE_BYTES;
 
-/// Units for copying a piece into new memory.
+/// The cost of copying one piece of an out-of-line value into new memory, in work units.
 pub const PIECE_UNITS: u32 = 400;
 /// Memory that a reader likes to leave to later steps of its statement, in multiples of the value.
 const SPARE_COPIES: usize = 3;
@@ -38,16 +38,16 @@ const AHEAD_SHARE: usize = 16;
 /// Longest pause between two looks at the memory or the client, nanoseconds.
 const PAUSE_NS_MAX: u64 = 16 * POLL_NS;
 
-/// What a value is read for.
+/// The purpose for which an out-of-line value is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// The requester may keep it until it has the next one.
+    /// The value is sent to the requester, which may keep it until it receives the next value.
     Send,
-    /// An expression makes copies of it, and it is released after that.
+    /// The value is the input of an expression, which makes copies of it. It is released afterwards.
     Compute,
 }
 
-/// A large buffer with its charge. The buffer is freed on another thread.
+/// A large buffer, together with its charge on the statement's memory account. The buffer is freed on another thread.
 pub struct LargeBytes {
     bytes: Vec<u8>,
     charge: Option<Charge>,
@@ -64,7 +64,7 @@ impl LargeBytes {
         charged.map(|()| large)
     }
 
-    /// The same for a buffer that its sender is charged with.
+    /// Takes over a buffer without charging the statement for it, because its sender is already charged.
     pub fn uncharged(task: Task<'_>, bytes: Vec<u8>) -> LargeBytes {
         let offload = task.host.offload().cloned();
         LargeBytes {
@@ -94,7 +94,7 @@ impl Drop for LargeBytes {
     }
 }
 
-/// Shows `see` one piece of the values at a place. Fails with 72000 if they were freed.
+/// Calls `see` with one piece of the out-of-line values stored at `place`. Fails with 72000 if they were freed.
 pub async fn read_piece<T>(
     rows: &dyn Rows,
     budget: &Budget,
@@ -256,7 +256,7 @@ impl Task<'_> {
         Ok(large)
     }
 
-    /// An ordinary row of some columns of a stub, in the order given.
+    /// Builds an ordinary row from the given columns of a stub, in that order, with their out-of-line values read in.
     pub async fn project(
         self,
         rows: &dyn Rows,
@@ -270,7 +270,7 @@ impl Task<'_> {
             .await
     }
 
-    /// The row with all its values, whether or not it is a stub.
+    /// Returns the complete row. If `row` is a stub, its out-of-line values are read in.
     pub async fn whole(self, rows: &dyn Rows, row: &[u8]) -> Result<LargeBytes> {
         let view = RowView::new(row)?;
         self.project(rows, &view, &Vec::from_iter(0..view.columns()))
@@ -315,7 +315,8 @@ impl Task<'_> {
             .map_err(|error| Failure::internal(format!("a large row: {error}")))
     }
 
-    /// The batch of some inputs of one stub. `named`: the name and type of each.
+    /// Builds a one-row batch with the `inputs` of a stub, including their out-of-line values. `named` has the name and
+    /// type of each input.
     pub async fn batch_of(
         self,
         rows: &dyn Rows,

@@ -17,21 +17,21 @@ use nodedb_types::{CoreId, Failure, Result, SqlState, budget};
 
 use crate::pace::Budget;
 
-/// Time between two looks for a result, nanoseconds.
+/// The interval at which a task polls for the result of offloaded work, in nanoseconds.
 pub const POLL_NS: u64 = 1_000_000;
 
-/// The side that takes the reply of a request.
+/// The receiver of a request's reply.
 pub trait Requester {
     fn is_cancelled(&self) -> bool;
 
-    /// Whether frames wait for it.
+    /// Whether the requester has reply frames that it has not read yet.
     fn has_backlog(&self) -> bool;
 
-    /// Whether it has waited for a frame since the last call.
+    /// Whether the requester has waited for a reply frame since the last call.
     fn probe(&self) -> bool;
 }
 
-/// A request on its core, as far as a long computation needs it.
+/// The context that a long computation needs on a core: the host, the statement and the requester.
 #[derive(Clone, Copy)]
 pub struct Task<'a> {
     pub host: &'a dyn Host,
@@ -40,7 +40,7 @@ pub struct Task<'a> {
 }
 
 impl Task<'_> {
-    /// One value for each row of the batch.
+    /// Evaluates an expression for each row of the batch, on another thread if that takes too long for a turn.
     pub async fn evaluate(
         self,
         expression: &Arc<dyn BatchExpression>,
@@ -56,7 +56,8 @@ impl Task<'_> {
         Box::pin(self.offload(move || expression.evaluate(&batch))).await?
     }
 
-    /// The outer failure says that the request has ended, the inner one is that of `work`.
+    /// Runs `work` on another thread and waits for it. The outer error means that the request has ended. The inner result
+    /// is that of `work`.
     pub async fn offload<T: Send + 'static>(
         self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -73,7 +74,7 @@ impl Task<'_> {
         }
     }
 
-    /// Waits, and then fails if the request has ended.
+    /// Sleeps for `ns` nanoseconds, and then fails if the request was cancelled or has timed out.
     pub async fn sleep(self, ns: u64) -> Result<()> {
         self.host.sleep_until(self.host.monotonic_ns() + ns).await;
         self.check()
@@ -98,11 +99,11 @@ impl Task<'_> {
     }
 }
 
-/// A rewrite with its current and its proposed row.
+/// A row rewrite that waits to be offloaded, with the current row and the proposed row.
 pub type Pending = (Arc<dyn RowRewrite>, Arc<[u8]>, Option<Box<[u8]>>);
 
-/// Computes the rewrite of one row. The row need not be locked while that is offloaded, so the writer reads it again
-/// afterwards, and the result counts only if the row is still the same.
+/// Computes the rewrite of one row, and lets slow rewrites be offloaded. The row need not stay locked meanwhile: the writer
+/// reads it again afterwards, and uses the result only if the row is unchanged.
 #[derive(Default)]
 pub struct Rewriter {
     pending: Option<Pending>,
@@ -111,7 +112,8 @@ pub struct Rewriter {
 }
 
 impl Rewriter {
-    /// Returns [`Rewrite::Keep`] if it takes too long or involves a large value; see [`Rewriter::is_pending`].
+    /// Computes the rewrite of the row `current`. If that takes too long or involves a large value, it returns
+    /// [`Rewrite::Keep`] and leaves the rewrite pending; see [`Rewriter::is_pending`].
     pub fn rewrite(
         &mut self,
         with: &Arc<dyn RowRewrite>,
@@ -136,7 +138,8 @@ impl Rewriter {
         })
     }
 
-    /// Whether the last rewrite took too long. What was decided from it does not count.
+    /// Whether the last rewrite took too long and must be offloaded. If so, the caller must discard any decision based on
+    /// its result.
     pub fn is_pending(&self) -> bool {
         self.pending.is_some()
     }
@@ -152,13 +155,13 @@ impl Rewriter {
         self.pending.take()
     }
 
-    /// Notes what was computed from a row. A large result is a stub.
+    /// Stores the result of an offloaded rewrite of the row `current`. A large result is a stub.
     pub fn resolve(&mut self, current: Arc<[u8]>, result: Result<Rewrite>) {
         self.known = Some((current, result));
     }
 }
 
-/// Whether a row is stored as it is.
+/// Whether a row is stored inline: it is within the size limit and is not a stub.
 pub fn is_inline(row: &[u8]) -> bool {
     row.len() <= ROW_BYTES_MAX && !is_stub(row)
 }
@@ -168,13 +171,13 @@ pub fn is_large(array: &ArrayRef) -> bool {
     array.get_buffer_memory_size() > ROW_BYTES_MAX
 }
 
-/// The core as its tasks see it.
+/// The services that a core provides to its tasks, such as clocks and threads for offloading.
 pub trait Host {
     fn core(&self) -> CoreId;
 
     fn budget(&self) -> &Budget;
 
-    /// As `TimeSource::monotonic_ns`.
+    /// The monotonic clock in nanoseconds, as in `TimeSource::monotonic_ns`.
     fn monotonic_ns(&self) -> u64;
 
     /// CPU time of this thread, nanoseconds.
@@ -185,13 +188,13 @@ pub trait Host {
         None
     }
 
-    /// Ends at `at_ns` of [`Host::monotonic_ns`]. Only a host that offloads has to wait.
+    /// Sleeps until [`Host::monotonic_ns`] reaches `at_ns`. A host that does not offload work may return at once.
     fn sleep_until(&self, _at_ns: u64) -> Pin<Box<dyn Future<Output = ()> + '_>> {
         Box::pin(std::future::ready(()))
     }
 }
 
-/// What a statement is told whose reader went away.
+/// Creates the 57014 error for a statement whose reader has gone away.
 pub fn cancelled() -> Failure {
     Failure::new(
         SqlState::QueryCanceled,
@@ -199,7 +202,7 @@ pub fn cancelled() -> Failure {
     )
 }
 
-/// What a statement is told whose time is up.
+/// Creates the 57014 error for a statement that has timed out.
 pub fn timed_out() -> Failure {
     Failure::new(
         SqlState::QueryCanceled,

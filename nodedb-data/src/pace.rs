@@ -10,30 +10,32 @@ use std::fmt;
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
 
-/// What a turn may spend: 50 microseconds at 100 ns a unit. What is done once a turn takes a
-/// thirtieth of one of this length.
+/// The work units that one turn may spend: 50 microseconds at 100 ns per unit. The fixed overhead of a turn is about a
+/// thirtieth of that.
 pub const UNITS_PER_TURN: u32 = 500;
-/// Units spent between two looks for what should not wait for the end of the turn.
+/// The work units between two checks for new arrivals that should end the turn early.
 pub const LOOK_UNITS: u32 = 100;
-/// What the last piece of a turn may take beyond that, so that no turn is above a millisecond.
+/// The most work units by which the last indivisible step of a turn may exceed the budget. It keeps every turn below a
+/// millisecond.
 pub const OVERDRAFT_MAX: u32 = 8_500;
 
-/// Finding one row and reaching into it.
+/// The cost of finding one row and accessing its values, in work units.
 pub const ROW_READ: u32 = 3;
-/// Reading columns of one row out of many, in the order in which they are stored.
+/// The cost of reading the columns of one row during a scan in storage order, in work units.
 pub const ROW_SCANNED: u32 = 1;
-/// Cells of columnar rows that are decoded for a unit.
+/// The number of columnar cells that are decoded in one work unit.
 pub const CELLS_PER_UNIT: usize = 32;
-/// One operation on the sets of one block: 8 KiB at the most.
+/// The cost of one set operation on a block of row ids (at most 8 KiB), in work units.
 pub const BLOCK_OPERATION: u32 = 4;
-/// One step of an ordered walk over an index in memory.
+/// The cost of one step of an ordered scan over an index in memory, in work units.
 pub const INDEX_STEP: u32 = 1;
-/// Calling an expression over a batch, on top of [`EXPRESSION_ROW`] for each row.
+/// The fixed cost of evaluating an expression over a batch, in work units. Each row adds [`EXPRESSION_ROW`].
 pub const EXPRESSION_CALL: u32 = 20;
-/// Evaluating an expression for one row of a batch, copying it there where it is read alone.
+/// The cost in work units of evaluating an expression for one row. It includes copying the row into the batch if the row is
+/// read on its own.
 pub const EXPRESSION_ROW: u32 = 6;
-/// Rows of a batch for which an ordinary expression is evaluated, or that are added to their groups,
-/// for a unit.
+/// The number of rows of a batch that one work unit covers, when evaluating an ordinary expression or adding rows to their
+/// groups.
 pub const ROWS_PER_UNIT: u32 = 2;
 
 /// Tells whether something has arrived that should not wait for the end of the turn.
@@ -70,7 +72,7 @@ impl Budget {
         }
     }
 
-    /// A budget whose turns may end early when `arrivals`: see [`Budget::look_for_arrivals`].
+    /// Creates a budget whose turns may end early when `arrivals` returns true. See [`Budget::look_for_arrivals`].
     pub fn cut_short_by(units: u32, arrivals: impl Fn() -> bool + 'static) -> Budget {
         Budget {
             arrivals: Some(Box::new(arrivals)),
@@ -78,7 +80,7 @@ impl Budget {
         }
     }
 
-    /// Begins a turn with `units` to spend; nothing cuts it short yet.
+    /// Begins a turn with `units` to spend. Arrivals cannot end the turn until [`Budget::look_for_arrivals`] is called.
     pub fn refill(&self, units: u32) {
         self.left.set(units);
         self.overdrawn.set(0);
@@ -86,20 +88,20 @@ impl Budget {
         self.look_at.set(0);
     }
 
-    /// Gives the turn `units` more, less what was overdrawn.
+    /// Adds `units` to the current turn's budget, minus any overdraft.
     pub fn extend(&self, units: u32) {
         let covered = units.min(self.overdrawn.get());
         self.overdrawn.set(self.overdrawn.get() - covered);
         self.left.set(self.left.get() + units - covered);
     }
 
-    /// From here on an arrival may end the turn, but not before [`LOOK_UNITS`] more are spent. So
-    /// tasks advance in every turn, whatever arrives.
+    /// Lets new arrivals end the current turn early, but only after [`LOOK_UNITS`] more units are spent. So tasks make
+    /// progress in every turn, whatever arrives.
     pub fn look_for_arrivals(&self) {
         self.look_at.set(self.left.get().saturating_sub(LOOK_UNITS));
     }
 
-    /// Takes `units`; true when some are left, so the work may go on.
+    /// Spends `units`. Returns true if some budget is left, so that the work may continue.
     #[inline]
     pub fn spend(&self, units: u32) -> bool {
         let left = self.left.get();
@@ -135,7 +137,7 @@ impl Budget {
         self.left.get()
     }
 
-    /// Units spent beyond the turn's budget by pieces that could not be cut.
+    /// The work units that indivisible steps have spent beyond the turn's budget.
     pub fn overdrawn(&self) -> u32 {
         self.overdrawn.get()
     }
@@ -144,7 +146,7 @@ impl Budget {
         self.left.get() == 0
     }
 
-    /// Waits for a turn with something to spend; the task stays ready meanwhile.
+    /// Waits for a turn that has budget left. The task stays ready meanwhile.
     pub async fn turn(&self) {
         poll_fn(|cx| self.poll_turn(cx)).await;
     }
@@ -178,18 +180,18 @@ impl Budget {
     }
 }
 
-/// What a step of work gets from the turn it runs in.
+/// The budget and the waker that a step of work gets from the current turn.
 ///
-/// A pollable step is called with units left and does at least one indivisible piece of work. It
-/// returns `Pending` in two cases. If [`Turn::spend`] said that nothing is left, it is called again
-/// in a later turn. After a page miss, the read of the page wakes [`Turn::waker`].
+/// A pollable step is called with units left and does at least one indivisible piece of work. It returns `Pending` in two
+/// cases. If [`Turn::spend`] said that nothing is left, it is called again in a later turn. After a page miss, the read of
+/// the page wakes [`Turn::waker`].
 pub struct Turn<'a> {
     pub budget: &'a Budget,
     pub waker: &'a Waker,
 }
 
 impl Turn<'_> {
-    /// Takes `units`; true when the work may go on in this turn.
+    /// Spends `units`. Returns true if the work may continue in this turn.
     #[must_use]
     pub fn spend(&self, units: u32) -> bool {
         self.budget.spend(units)

@@ -4,7 +4,7 @@ mod block;
 
 pub use block::{BlockBuilder, BlockSet, Ids};
 
-/// Sets of blocks by ascending block; no empty one is kept.
+/// A set of row ids, stored as one [`BlockSet`] for each non-empty block, in block order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RowSet {
     blocks: Vec<(u16, BlockSet)>,
@@ -42,7 +42,7 @@ impl RowSet {
         self.block(block).is_some_and(|set| set.contains(low))
     }
 
-    /// True when it was not there.
+    /// Adds a row id. Returns true if it was not in the set.
     pub fn insert(&mut self, surrogate: u32) -> bool {
         let (block, low) = split(surrogate);
         let at = self.position(block).unwrap_or_else(|at| {
@@ -54,7 +54,7 @@ impl RowSet {
         new
     }
 
-    /// True when it was there.
+    /// Removes a row id. Returns true if it was in the set.
     pub fn remove(&mut self, surrogate: u32) -> bool {
         let (block, low) = split(surrogate);
         let Ok(at) = self.position(block) else {
@@ -100,7 +100,8 @@ impl RowSet {
         }
     }
 
-    /// Adds ids of one block, which mostly is not there yet.
+    /// Adds the ids of one block. If the set does not have that block yet, which is the usual case, it takes over `ids`
+    /// without a copy.
     pub fn add_block(&mut self, block: u16, ids: BlockSet) {
         match self.position(block) {
             Err(at) if !ids.is_empty() => {
@@ -111,7 +112,7 @@ impl RowSet {
         }
     }
 
-    /// Takes out ids of one block.
+    /// Removes the given ids of one block from the set.
     pub fn subtract_block(&mut self, block: u16, ids: &BlockSet) {
         let Ok(at) = self.position(block) else {
             return;
@@ -131,7 +132,7 @@ impl RowSet {
         }
     }
 
-    /// Takes out what is in the other.
+    /// Removes all ids that are in `other`.
     pub fn subtract(&mut self, other: &RowSet) {
         if other.is_empty() {
             return;
@@ -145,7 +146,7 @@ impl RowSet {
         self.len = self.blocks.iter().map(|(_, set)| set.len() as u64).sum();
     }
 
-    /// Keeps what is in both.
+    /// Keeps only the ids that are also in `other`.
     pub fn intersect(&mut self, other: &RowSet) {
         self.blocks.retain_mut(|(block, set)| {
             match other.block(*block) {
@@ -161,14 +162,14 @@ impl RowSet {
         self.blocks.iter().map(|(block, set)| (*block, set))
     }
 
-    /// Ascending.
+    /// Iterates over the row ids in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u32> + '_ {
         self.blocks
             .iter()
             .flat_map(|(block, set)| set.surrogates(*block))
     }
 
-    /// The first id above `after`; `None` starts at the first of all.
+    /// Returns the first id above `after`, or the smallest id if `after` is `None`.
     pub fn next_after(&self, after: Option<u32>) -> Option<u32> {
         let from = match after {
             Some(after) => after.checked_add(1)?,
@@ -205,8 +206,7 @@ impl FromIterator<u32> for RowSet {
     }
 }
 
-/// Gathers a set piece by piece. Adding to it costs the same however large it has grown, for
-/// 8 KiB a block.
+/// Builds a [`RowSet`] incrementally. It uses 8 KiB for each block, so the cost of adding ids does not grow with the set.
 #[derive(Default)]
 pub struct RowSetBuilder {
     /// By ascending block.
@@ -227,7 +227,7 @@ impl RowSetBuilder {
         }
     }
 
-    /// The ids of one block.
+    /// Returns the builder for one block, and creates it if needed.
     pub fn block(&mut self, block: u16) -> &mut BlockBuilder {
         if self.blocks.get(self.hint).is_none_or(|b| b.0 != block) {
             let found = self.blocks.binary_search_by_key(&block, |b| b.0);
@@ -239,7 +239,7 @@ impl RowSetBuilder {
         &mut self.blocks[self.hint].1
     }
 
-    /// The set; the builder is empty afterwards.
+    /// Returns the finished set and leaves the builder empty.
     pub fn finish(&mut self) -> RowSet {
         let blocks = std::mem::take(&mut self.blocks).into_iter();
         let blocks: Vec<_> = blocks.map(|(block, ids)| (block, ids.finish())).collect();

@@ -25,12 +25,12 @@ use crate::store::buffer_pool::PendingRead;
 use crate::store::columns::scan::{ColumnBatch, ScanColumn};
 use crate::store::row_log::RowLog;
 
-/// One version of a row, lent for the length of a call.
+/// One MVCC version of a row, borrowed for the duration of a call.
 #[derive(Clone, Copy, Debug)]
 pub struct Version<'a> {
-    /// Encoded by `nodedb_types::row`.
+    /// The row's values, in the encoding of `nodedb_types::row`.
     pub row: &'a [u8],
-    /// Canonical key bytes; of a hidden key its eight bytes.
+    /// The row's key in canonical bytes. A hidden key has eight bytes.
     pub key: &'a [u8],
     pub surrogate: Surrogate,
     /// When this version was committed.
@@ -39,13 +39,13 @@ pub struct Version<'a> {
     pub birth: CommitTs,
 }
 
-/// A position in the key order, which stays good while rows come and go.
+/// A position in a table's key order. It stays valid while rows are inserted and deleted.
 #[derive(Clone, Debug)]
 pub struct KeyCursor {
     pub direction: Direction,
-    /// The last key that was given.
+    /// The last key that the cursor returned.
     pub after: Option<Box<[u8]>>,
-    /// What the next entries wait for.
+    /// The page read that the next entries are waiting for.
     pub reading: PendingRead,
 }
 
@@ -59,50 +59,51 @@ impl KeyCursor {
     }
 }
 
-/// One collection on one shard. Owned by a core's thread; a query holds it as `Rc<dyn Rows>`.
+/// Read access to one table on one shard. It is owned by a core's thread, and a query holds it as `Rc<dyn Rows>`.
 pub trait Rows {
     fn shard(&self) -> ShardId;
 
     fn collection(&self) -> Arc<Collection>;
 
-    /// Where the out-of-line values of its rows are.
+    /// Returns the row log that stores the out-of-line values of the table's rows.
     fn row_log(&self) -> Option<&RefCell<RowLog>> {
         None
     }
 
-    /// The index, if this shard has it. A reader may keep it beyond a drop: rows that change
-    /// after that are in [`Rows::changed_since`].
+    /// Returns the index, if this shard has it. A reader may keep using it after it is dropped, because rows that change
+    /// later are in [`Rows::changed_since`].
     fn index(&self, index: IndexId) -> Option<SharedIndex>;
 
-    /// Rows of the latest applied state.
+    /// The number of live rows in the latest applied state.
     fn rows_alive(&self) -> u64;
 
-    /// Rows of a block alive in the latest applied state.
+    /// Returns the live rows of a block in the latest applied state.
     fn alive(&self, block: u16) -> BlockSet;
 
-    /// The first block at or above `from` with rows alive.
+    /// Returns the first block at or above `from` that has live rows.
     fn next_alive_block(&self, from: u16) -> Option<u16>;
 
-    /// U of a block: rows with a version, or an end, committed above `snapshot`. A row is in it
-    /// before the first of its structures is touched. Fails with 72000 when not all of them are
-    /// known any more, as the next two do.
+    /// Returns the rows of a block that were written or deleted after `snapshot` (the set U). A row joins this set before
+    /// its versions or index entries change. Fails with 72000 if these changes are no longer all known, as do
+    /// [`Rows::next_changed_block`] and [`Rows::changed_after`].
     fn changed_since(&self, snapshot: CommitTs, block: u16) -> Result<BlockSet>;
 
     /// The first block at or above `from` in which [`Rows::changed_since`] is not empty.
     fn next_changed_block(&self, snapshot: CommitTs, from: u16) -> Result<Option<u16>>;
 
-    /// What is applied from now on is in `changed_after(mark, ..)`.
+    /// Returns the current position in the table's sequence of changes. [`Rows::changed_after`] with this mark returns the
+    /// rows that change from now on.
     fn mark(&self) -> Mark;
 
-    /// Rows that changed at or after `mark`, which a reader at `snapshot` took.
+    /// Returns the rows that changed at or after `mark`. `snapshot` is the snapshot of the reader that took the mark.
     fn changed_after(&self, mark: Mark, snapshot: CommitTs) -> Result<RowSet>;
 
-    /// Shows `see` the version of a row that is visible at `snapshot`; false when there is none.
-    /// Charging [`crate::pace::ROW_READ`] is the caller's business, as it knows what it does with
-    /// the row; the shard charges what it does beyond, such as walking old versions. Fails with
-    /// 72000 when the history that far back is gone. `see` is called at the most once, in the call
-    /// that returns `Ready`. `reading` is the row's own, new at the first call and the same at
-    /// those that follow `Pending`.
+    /// Calls `see` with the version of a row that is visible at `snapshot`. Returns false if there is none. Fails with
+    /// 72000 if the history for that snapshot is gone.
+    ///
+    /// `see` is called at most once, in the call that returns `Ready`. Pass a new `reading` for each row, and the same one
+    /// again after `Pending`. The caller charges [`crate::pace::ROW_READ`]. The shard charges any extra work, such as
+    /// following old versions.
     fn poll_read(
         &self,
         surrogate: Surrogate,
@@ -112,7 +113,8 @@ pub trait Rows {
         see: &mut dyn FnMut(Version<'_>) -> Result<()>,
     ) -> Poll<Result<bool>>;
 
-    /// The same for the applied version, which is in the indexes.
+    /// Calls `see` with the latest applied version of a row, which is the version that the indexes hold. Otherwise it works
+    /// like [`Rows::poll_read`].
     fn poll_applied(
         &self,
         surrogate: Surrogate,
@@ -123,9 +125,8 @@ pub trait Rows {
         self.poll_read(surrogate, CommitTs(u64::MAX), reading, turn, see)
     }
 
-    /// [`Rows::poll_read`] of one row after another, from `ids[*done]` on; `done` counts them. `see` says
-    /// whether it wants the next one. Each row is visible at the snapshot, else this fails with XX000.
-    /// Here the units are spent by the shard.
+    /// Calls [`Rows::poll_read`] for each row from `ids[*done]` on, and counts the finished rows in `done`. `see` returns
+    /// whether to continue. Fails with XX000 if a row is not visible at the snapshot. The shard charges the work units.
     fn poll_each(
         &self,
         ids: &[u32],
@@ -148,9 +149,9 @@ pub trait Rows {
         Poll::Ready(Ok(()))
     }
 
-    /// The wanted columns of the first of these rows, where they are stored column by
-    /// column. `None`: none of these rows is. The ids ascend, and each row is visible at the snapshot. The
-    /// units are spent by the shard.
+    /// Reads the wanted columns from columnar storage, for a prefix of the rows in `ids`. Returns `None` if none of the
+    /// rows is columnar. The ids must ascend, and each row must be visible at the snapshot. The shard charges the work
+    /// units.
     fn poll_columns(
         &self,
         ids: &[u32],
@@ -163,8 +164,8 @@ pub trait Rows {
         Poll::Ready(Ok(None))
     }
 
-    /// How many of the first of these rows are known to have values outside of the bounds, without a look at
-    /// them. Otherwise as [`Rows::poll_columns`].
+    /// Returns how many leading rows of `ids` can be skipped unread, because zone maps show that their values are outside
+    /// `bounds`. The rules of [`Rows::poll_columns`] apply.
     fn poll_pruned(
         &self,
         ids: &[u32],
@@ -177,7 +178,7 @@ pub trait Rows {
         Poll::Ready(Ok(0))
     }
 
-    /// The row that has a key in the applied state. `reading` is as in [`Rows::poll_read`].
+    /// Looks up the row with this key in the applied state. `reading` is used as in [`Rows::poll_read`].
     fn poll_find(
         &self,
         key: &[u8],
@@ -185,8 +186,8 @@ pub trait Rows {
         turn: &Turn<'_>,
     ) -> Poll<Result<Option<Surrogate>>>;
 
-    /// Appends the next at most `max` entries of the applied key index in the cursor's direction
-    /// to `entries`, and moves the cursor behind them; none at the end.
+    /// Appends up to `max` entries of the applied key index to `entries`, in the cursor's direction, and advances the
+    /// cursor past them. At the end of the index it appends nothing.
     fn poll_keys(
         &self,
         cursor: &mut KeyCursor,
@@ -196,7 +197,7 @@ pub trait Rows {
     ) -> Poll<Result<()>>;
 }
 
-/// One row of [`Rows::poll_each`].
+/// Reads one row for [`Rows::poll_each`]. Returns whether `see` wants the next row.
 pub(crate) fn poll_next<R: Rows + ?Sized>(
     rows: &R,
     id: u32,

@@ -20,7 +20,7 @@ use crate::shared::{Counted, Shared};
 const PROGRESS_MS: u64 = 1000;
 const NO_END: CommitTs = CommitTs(u64::MAX);
 
-/// Answers one request, unless its consumer goes away first.
+/// Answers one request of a consumer. It stops early if the consumer goes away.
 pub async fn serve(shared: Rc<Shared>, request: FeedRequest, mut answer: FeedAnswer) {
     let _open = Counted::new(&shared.feed_requests);
     shared.feed_requested_at.set(shared.bus.borrow().now());

@@ -24,18 +24,19 @@ pub struct LogClient {
     jobs: SyncSender<Job>,
 }
 
-/// Reads the log, one page after the other, on the thread that owns it.
+/// Serves requests for WAL pages one at a time, on the thread that owns the server.
 pub struct LogServer {
     queue: Receiver<Job>,
     open: OpenLog,
     log: Option<Box<dyn EventLog>>,
 }
 
-/// [`OpenEventLog`] for a thread that keeps it.
+/// A function that opens the event log, like [`OpenEventLog`], but that stays on one thread.
 pub type OpenLog = Box<dyn Fn() -> Result<Box<dyn EventLog>>>;
 
 impl LogClient {
-    /// Starts the thread, which ends with the client. Fails when the process is out of threads.
+    /// Starts the thread that reads the WAL. The thread ends when the client is dropped. Fails if the process is out of
+    /// threads.
     pub fn start(open: OpenEventLog) -> std::io::Result<(LogClient, JoinHandle<()>)> {
         let (jobs, queue) = sync_channel(QUEUE);
         let thread = std::thread::Builder::new()
@@ -44,13 +45,13 @@ impl LogClient {
         Ok((LogClient { jobs }, thread))
     }
 
-    /// A client of a log that is read on the caller's thread, whenever it says so.
+    /// Creates a client and its server without a thread. The caller serves each request by calling [`LogServer::step`].
     pub fn beside(open: OpenLog) -> (LogClient, LogServer) {
         let (jobs, queue) = sync_channel(QUEUE);
         (LogClient { jobs }, LogServer::new(queue, open))
     }
 
-    /// One page, held by a permit.
+    /// Reads one page of events from the WAL. The permit is returned with the page, to be kept while the page is held.
     pub async fn page(&self, query: LogQuery, permit: LogPermit) -> Result<(LogPage, LogPermit)> {
         let (answer, answered) = oneshot::channel();
         self.jobs
@@ -79,7 +80,7 @@ impl LogServer {
         }
     }
 
-    /// Answers the next page that is asked for, if any.
+    /// Serves the next waiting request for a page, if there is one.
     pub fn step(&mut self) {
         if let Ok(job) = self.queue.try_recv() {
             self.answer(job);
@@ -117,7 +118,7 @@ fn rest(bytes: u64) -> Duration {
     Duration::from_micros(bytes.saturating_mul(1_000_000) / STREAM_LOG_BYTES_PER_SECOND)
 }
 
-/// A read's permit to hold a page of the log: [`STREAM_LOG_READERS_MAX`] have one at a time.
+/// A reader's permit to hold a page of the WAL in memory. At most [`STREAM_LOG_READERS_MAX`] permits exist at a time.
 pub type LogPermit = OwnedSemaphorePermit;
 
 #[cfg(test)]

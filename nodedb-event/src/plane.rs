@@ -54,7 +54,7 @@ enum Request {
     Feed(FeedRequest, FeedAnswer),
 }
 
-/// A read that was asked for.
+/// A request to read a change stream, which waits for the event plane to serve it.
 pub struct Opened {
     request: StreamRequest,
     to: StreamSender,
@@ -118,7 +118,8 @@ fn opening() -> (Streams, mpsc::Receiver<Request>) {
 }
 
 impl Plane {
-    /// A plane over cores that have recovered, and the handle for control.
+    /// Creates the event plane after the cores have recovered. Also returns the handle through which the control plane
+    /// reads streams.
     pub fn new(ends: EventEnds, clock: Arc<Clock>, log: LogClient) -> (Plane, Streams) {
         let (streams, requests) = opening();
         (Plane::of(ends, clock, log, requests, &streams), streams)
@@ -148,7 +149,7 @@ impl Plane {
         }
     }
 
-    /// What the readers share, for a test that is one of them.
+    /// Returns the state that readers share, so that a test can act as a reader.
     #[cfg(test)]
     pub fn shared(&self) -> Rc<Shared> {
         self.shared.clone()
@@ -169,12 +170,12 @@ impl Plane {
         is_recent || self.shared.feed_requests.get() > 0
     }
 
-    /// Takes what is in the rings and tells the readers; true when more is final than before.
+    /// Drains the cores' event rings. If more commits have become final, it wakes the readers and returns true.
     pub fn drain(&self) -> bool {
         self.shared.drain()
     }
 
-    /// The next read that was asked for, as a task; none when there is none now.
+    /// Returns a task that serves the next waiting stream request, or `None` if no request is waiting.
     pub fn accept(&mut self) -> Option<impl Future<Output = ()> + 'static + use<>> {
         let opened = self.requests.try_recv().ok()?;
         Some(serve(self.shared.clone(), opened))
@@ -241,7 +242,7 @@ impl EventPlane {
         })
     }
 
-    /// The handle for control.
+    /// Returns the handle through which the control plane reads change streams.
     pub fn streams(&self) -> Streams {
         self.streams.clone()
     }

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::bus::Bus;
 use crate::log::{LogClient, LogPermit};
 
-/// Whether the plane must be woken by each commit.
+/// Tracks whether any live query exists. If so, each commit must wake the event plane.
 #[derive(Default)]
 pub struct Demand {
     exists: Cell<bool>,
@@ -19,7 +19,7 @@ pub struct Demand {
 }
 
 impl Demand {
-    /// Whether there is a watch.
+    /// Whether a live query has registered a watch.
     pub fn exists(&self) -> bool {
         self.exists.get()
     }
@@ -36,26 +36,26 @@ impl Demand {
     }
 }
 
-/// What the readers of a plane share.
+/// The state that the tasks of the event plane share.
 pub struct Shared {
     pub bus: RefCell<Bus>,
-    /// More is final than before.
+    /// Notified when more commits have become final.
     pub news: Notify,
     pub log: LogClient,
     /// Permits to hold a page of the log.
     pub(crate) permits: Arc<Semaphore>,
-    /// Reads that wait for a permit.
+    /// The number of readers that are waiting for a permit to read the WAL.
     pub(crate) waiting: Cell<usize>,
-    /// One more waits.
+    /// Notified when another reader starts to wait for a permit to read the WAL.
     pub(crate) wanted: Notify,
-    /// Requests of consumers that are being served.
+    /// The number of consumer requests that are being served.
     pub(crate) feed_requests: Cell<usize>,
     pub(crate) feed_requested_at: Cell<CommitTs>,
     pub live: Demand,
 }
 
 impl Shared {
-    /// Takes what is in the rings and tells the readers; true when more is final than before.
+    /// Drains the cores' event rings. If more commits have become final, it wakes the readers and returns true.
     pub fn drain(&self) -> bool {
         let advanced = self.bus.borrow_mut().drain();
         if advanced {
@@ -64,9 +64,9 @@ impl Shared {
         advanced
     }
 
-    /// A permit to read back from the log, in the order of asking. Each read asks for one page at a
-    /// time and waits behind all others for the next, so all go on at the same pace however many
-    /// they are; their number is limited, and so is the time for which a permit is kept.
+    /// Waits for a permit to read one page of the WAL. Permits are granted in the order of the requests, and a reader
+    /// queues again for each page, so all readers advance at the same pace. Both the number of readers and the time for
+    /// which a permit is held are limited.
     pub async fn permit(&self) -> LogPermit {
         if let Ok(permit) = self.permits.clone().try_acquire_owned() {
             return permit;
@@ -77,8 +77,7 @@ impl Shared {
         permit.expect("nobody closes the permits")
     }
 
-    /// Ready once others have waited for a permit for so long that one whose reader takes nothing
-    /// gives its own back.
+    /// Completes when other readers have waited so long for a WAL permit that a stalled reader must return its permit.
     pub async fn wanted(&self) {
         loop {
             // Taken before the look, so that one who comes in between is not missed.
@@ -95,7 +94,7 @@ impl Shared {
     }
 }
 
-/// Adds one to a count for as long as it lives.
+/// A guard that increments a counter, and decrements it when dropped.
 pub(crate) struct Counted<'a>(&'a Cell<usize>);
 
 impl<'a> Counted<'a> {

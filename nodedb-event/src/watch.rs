@@ -17,7 +17,7 @@ impl AsRawFd for Watched {
     }
 }
 
-/// Registers the eventfd with the runtime that this is called in.
+/// Registers the eventfd with the current Tokio runtime.
 pub fn watch(wake: Arc<Wake>) -> io::Result<AsyncFd<Watched>> {
     // SAFETY: the descriptor stays open and the same for as long as `Watched` lives, and is dropped
     // with the registration.

@@ -21,17 +21,17 @@ use serde_json::{Value as Json, json};
 
 use crate::{Outline, ScanRun};
 
-/// What a run of the plan has shown.
+/// The measurements from running a plan for `EXPLAIN ANALYZE`.
 #[derive(Debug, Default, Clone)]
 pub struct Analyzed {
-    /// Rows that the statement gave or changed.
+    /// The number of rows that the statement returned or changed.
     pub rows: u64,
     pub elapsed_ns: u64,
-    /// What each core did for each scan.
+    /// The report of each core for each scan.
     pub runs: Vec<ScanRun>,
 }
 
-/// A plan in both formats.
+/// The output of `EXPLAIN` for a plan, both as text lines and as JSON nodes.
 #[derive(Default)]
 pub struct Explained {
     /// The text form.
@@ -41,7 +41,7 @@ pub struct Explained {
 }
 
 impl Explained {
-    /// Appends the plan of a part that runs before the rest, under a title.
+    /// Appends, under a title, the plan of a part of the statement that runs before the main part.
     pub fn add_part(&mut self, kind: &str, title: String, part: Explained) {
         self.add_node(0, kind, &title);
         self.lines.push(title);
@@ -54,7 +54,7 @@ impl Explained {
         );
     }
 
-    /// Appends the plan of the rest.
+    /// Appends the plan of the statement's main part, which follows the parts that run before it.
     pub fn add(&mut self, rest: Explained) {
         self.lines.extend(rest.lines);
         self.nodes.extend(rest.nodes);
@@ -76,10 +76,10 @@ impl Explained {
     }
 }
 
-/// What `EXPLAIN` shows, or `EXPLAIN ANALYZE` when the plan was run. `outline`: of its
-/// relational part, see [`Plan::into_relational`]; `None` where that needs no plan.
+/// Builds the output of `EXPLAIN`, or of `EXPLAIN ANALYZE` if the plan was run. `outline` describes the plan's relational
+/// part (see [`Plan::into_relational`]), and is `None` if that part needs no plan.
 ///
-/// Fails where running the plan would, for a scan that the cores cannot be asked for.
+/// Fails, as running the plan would, if a scan cannot be turned into a request to the cores.
 pub fn explain(
     plan: &Plan,
     outline: Option<&Outline>,
@@ -158,7 +158,7 @@ impl Lines<'_> {
         }
     }
 
-    /// The same for one that has members of its own in JSON.
+    /// Adds a property line to the text output only. It is for properties that have their own members in the JSON output.
     fn line(&mut self, depth: usize, text: &str) {
         let indent = " ".repeat(depth * 6 + 2);
         self.shown.lines.push(format!("{indent}{text}"));

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nodedb_bridge::share::{Claimant, allowance};
 
-/// The bytes of each claimant that has any.
+/// Tracks how many bytes of a shared resource each claimant holds.
 #[derive(Debug, Default)]
 pub struct ByteLedger(Mutex<BTreeMap<Claimant, usize>>);
 
@@ -14,8 +14,8 @@ impl ByteLedger {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts bytes and returns the total before them. `None` if they exceed the claimant's share of the capacity,
-    /// which is computed from that total.
+    /// Charges `bytes` to a claimant and returns the previous total of all claimants. Returns `None` if the claimant would
+    /// exceed its share of the capacity. `capacity` computes the capacity from the previous total.
     pub fn take(
         &self,
         claimant: Claimant,

@@ -14,7 +14,8 @@ use nodedb_types::{Collection, DataType, Engine, Failure, Index, Result, SqlStat
 pub const DENSE: &str = "dense";
 /// The option that names the tile index of a new array. Dumps use it, and it is not stored.
 pub const TILE_INDEX: &str = "tile_index";
-/// The same for the numbers of the key's columns, from 1. `pg_dump` creates a table without its key.
+/// The option that lists the key columns of a new array by their numbers, counted from 1. Dumps use it, because `pg_dump`
+/// creates a table without its key. It is not stored.
 pub const DIMENSIONS: &str = "dimensions";
 
 /// The function that computes the number of a tile.
@@ -25,12 +26,12 @@ const DIMENSIONS_MAX: usize = 8;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Dimension {
-    /// Its position in the table.
+    /// The position of the dimension's column in the table.
     pub column: usize,
-    /// Both bounds are included.
+    /// The lowest coordinate of the dimension. Both `low` and `high` are inclusive.
     pub low: i64,
     pub high: i64,
-    /// Coordinates in one tile; at least 1.
+    /// The length of a tile along this dimension, in coordinates. It is at least 1.
     pub extent: i64,
 }
 
@@ -39,7 +40,7 @@ impl Dimension {
         (self.low..=self.high).contains(&coordinate)
     }
 
-    /// The position along this dimension of the tile with a coordinate that lies within the bounds.
+    /// Returns the position along this dimension of the tile that contains `coordinate`, which must be within the bounds.
     pub fn tile_of(&self, coordinate: i64) -> u64 {
         coordinate.abs_diff(self.low) / self.extent.unsigned_abs()
     }
@@ -65,7 +66,7 @@ impl Dimension {
     }
 }
 
-/// The number of the tile with a cell. `None` if the cell is outside of the bounds, or the number is too large.
+/// Returns the number of the tile that contains a cell. `None` if the cell is out of bounds, or the number is too large.
 pub(crate) fn tile_number(cell: impl IntoIterator<Item = (Dimension, i64)>) -> Option<i64> {
     let mut number = 0u64;
     for (dimension, coordinate) in cell {
@@ -104,7 +105,7 @@ pub fn engine_name(table: &Collection) -> &'static str {
     }
 }
 
-/// The 42809 for another relation where an array is needed.
+/// Returns the error 42809 for a relation that is used as an array but is not one.
 pub fn not_an_array(name: &str) -> Failure {
     Failure::new(
         SqlState::WrongObjectType,
@@ -134,7 +135,7 @@ fn invalid(message: String) -> Failure {
 }
 
 impl Shape {
-    /// `None` for a table that is no array.
+    /// Returns the shape of an array table, or `None` if the table is not an array.
     pub fn of(table: &Collection) -> Option<Shape> {
         is_array(table).then(|| Shape::read(table).ok())?
     }
@@ -210,7 +211,7 @@ fn dimension(table: &Collection, at: usize, (bounds, extent): (&str, &str)) -> R
     })
 }
 
-/// What a write needs of an array: it checks the coordinates of each cell and computes its tile.
+/// Prepares the rows written to an array table: it checks the coordinates of each cell and computes its tile number.
 #[derive(Debug)]
 pub struct Tiling {
     array: Arc<Collection>,
@@ -232,7 +233,7 @@ impl Tiling {
         dimensions.filter_map(|d| Some((*d, integer(&row[d.column])?)))
     }
 
-    /// Gives a row the value that [`TILE_FUNCTION`] has for it, without the cost of evaluating an expression.
+    /// Sets a row's tile column to the value of [`TILE_FUNCTION`], without the cost of evaluating an expression.
     pub fn fill(&self, row: &mut [Value]) {
         let number = tile_number(self.cell(row));
         row[self.tile_column] = number.map_or(Value::Null, Value::Int8);

@@ -10,7 +10,7 @@ use nodedb_types::{DataType, Failure, Result, Value, budget};
 
 use crate::size::heap_bytes;
 
-/// One array of `data_type` from a value per row.
+/// Builds an Arrow array of `data_type` from one value per row.
 pub fn array_of<'a>(
     data_type: &DataType,
     values: impl IntoIterator<Item = &'a Value>,
@@ -29,7 +29,7 @@ pub fn single(array: &dyn Array, data_type: &DataType) -> Result<Value> {
     value_at(array, 0, data_type)
 }
 
-/// A batch without columns.
+/// Creates a batch that has `rows` rows and no columns.
 pub fn rows_only(rows: usize) -> Result<RecordBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options)
@@ -45,14 +45,14 @@ pub fn result_schema(columns: &[crate::catalog::ResultColumn]) -> SchemaRef {
     Arc::new(Schema::new(fields))
 }
 
-/// A batch of arrays that a schema of [`result_schema`] describes.
+/// Creates a batch from arrays that match `schema`, which comes from [`result_schema`].
 pub fn batch_of(schema: SchemaRef, arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     RecordBatch::try_new_with_options(schema, arrays, &options)
         .map_err(|e| Failure::internal(format!("a result batch: {e}")))
 }
 
-/// An array with a value per row, or one value for all of them.
+/// The result of evaluating an expression: an array with one value per row, or a single value for all rows.
 #[derive(Clone, Debug)]
 pub struct Evaluated {
     pub array: ArrayRef,
@@ -67,7 +67,7 @@ impl Evaluated {
         }
     }
 
-    /// The position of row `row`'s value.
+    /// Returns the position in the array of the value for `row`. It is 0 if all rows share one value.
     pub fn at(&self, row: usize) -> usize {
         if self.scalar { 0 } else { row }
     }
@@ -78,7 +78,7 @@ impl Evaluated {
         Ok(value)
     }
 
-    /// With a value for each of `rows` rows.
+    /// Returns an array with a value for each of `rows` rows. A single shared value is repeated.
     pub(crate) fn into_array(self, rows: usize) -> Result<ArrayRef> {
         if !self.scalar {
             return Ok(self.array);

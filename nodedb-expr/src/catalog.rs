@@ -35,22 +35,22 @@ pub use nodedb_types::name::similar;
 
 /// A snapshot of the catalog.
 pub trait Catalog: Send + Sync {
-    /// Every schema that was made; `public` is none of them.
+    /// Returns all schemas that were created. The list does not include `public`.
     fn namespaces(&self) -> Vec<Arc<Namespace>>;
 
     /// Every role, by name.
     fn roles(&self) -> Vec<Arc<Role>>;
 
-    /// With whose rights statements that are bound against it read and write.
+    /// Returns the privileges with which statements that are bound against this catalog read and write.
     fn who(&self) -> Arc<Authority>;
 
-    /// What a role may do, by itself and by those that it belongs to.
+    /// Returns the privileges of a role, including those inherited from the roles that it belongs to.
     fn authority(&self, role: RoleId) -> Authority;
 
-    /// Who may use a schema that a user has created, or `public`; `None` for others.
+    /// Returns the access privileges of a user-created schema or of `public`. `None` for any other schema.
     fn schema_access(&self, name: &str) -> Option<Access>;
 
-    /// The database that it describes.
+    /// The database that this catalog describes.
     fn database(&self) -> Arc<Database>;
 
     /// Every database of the node.
@@ -67,7 +67,7 @@ pub trait Catalog: Send + Sync {
     /// The indexes of a collection, in every state.
     fn indexes(&self, collection: CollectionId) -> Vec<Arc<Index>>;
 
-    /// The same for a table or for its history.
+    /// Returns the indexes of a collection, which may be a table or the history of a table.
     fn indexes_of(&self, collection: &Collection) -> Vec<Arc<Index>> {
         let all = self.indexes(collection.table_id());
         match collection.history_columns() {
@@ -86,7 +86,7 @@ pub trait Catalog: Send + Sync {
     /// Every user collection, by name.
     fn collections(&self) -> Vec<Arc<Collection>>;
 
-    /// Where results that depend only on this catalog are kept.
+    /// Returns the cache for results that depend only on this catalog snapshot, if it has one.
     fn cache(&self) -> Option<&CatalogCache> {
         None
     }
@@ -96,7 +96,7 @@ pub trait Catalog: Send + Sync {
         Vec::new()
     }
 
-    /// The table that this one is a partition of.
+    /// Returns the parent of a partition, or `None` if the table is not a partition.
     fn parent(&self, _table: &Collection) -> Option<Arc<Collection>> {
         None
     }
@@ -107,7 +107,7 @@ pub trait Catalog: Send + Sync {
     /// Every view, by name.
     fn views(&self) -> Vec<Arc<View>>;
 
-    /// Every view, then the query of every materialized view as a view.
+    /// Returns all views, followed by the defining query of each materialized view in the form of a view.
     fn view_definitions(&self) -> Vec<Arc<View>> {
         let tables = self.collections();
         let materialized = tables.iter().filter_map(|table| table.defining_view());
@@ -144,7 +144,7 @@ pub trait Catalog: Send + Sync {
         None
     }
 
-    /// All of them, by name.
+    /// Returns all enums, composite types and domains, ordered by name.
     fn user_types(&self) -> Vec<Arc<UserType>> {
         Vec::new()
     }
@@ -179,15 +179,15 @@ pub trait Catalog: Send + Sync {
     /// The session's settings, as `SHOW ALL` lists them.
     fn settings(&self) -> Vec<Setting>;
 
-    /// A table of `pg_catalog` whose rows the cores have.
+    /// Returns the `pg_catalog` table with this name, if its rows are stored on the cores.
     fn system_table(&self, _name: &str) -> Option<SystemTable> {
         None
     }
 
-    /// A table that the caller serves itself.
+    /// Returns the virtual table with this name, if the implementer of the catalog provides it.
     fn virtual_table(&self, schema: &str, name: &str) -> Option<Arc<dyn VirtualTable>>;
 
-    /// The columns of the statistics views that the node counts for an object.
+    /// Returns the counters that the node keeps for an object, as columns of the statistics views.
     fn counters(&self, _of: Counted<'_>) -> Fields {
         Fields::new()
     }
@@ -197,12 +197,12 @@ pub trait Catalog: Send + Sync {
         0
     }
 
-    /// The rows of a view of the node's state, as the session with this number sees them.
+    /// Returns the rows of a view of the node's state, as the session with this process id sees them.
     fn state(&self, _view: StateView, _process_id: i32) -> Vec<Fields> {
         Vec::new()
     }
 
-    /// What reads files; none where that is not possible.
+    /// Returns the interface to the server's files, or `None` if files cannot be read here.
     fn files(&self) -> Option<Arc<dyn Files>> {
         None
     }
@@ -216,7 +216,7 @@ pub type Fields = Vec<(&'static str, nodedb_types::Value)>;
 pub enum Counted<'a> {
     Database(nodedb_types::DatabaseId),
     Table(&'a Collection),
-    /// `None`: the primary key.
+    /// An index of a table. `None` stands for the primary key.
     Index(&'a Collection, Option<nodedb_types::IndexId>),
 }
 
@@ -232,40 +232,41 @@ pub enum StateView {
 
 /// Reads files of the server as tables.
 pub trait Files: Send + Sync {
-    /// The rows of all files that a path means, which may have `*` and `?` in its last part. Fails with 58P01 when
-    /// there is none, 42501 when it may not be read, 0A000 for what it holds, 42804 when files differ in their
-    /// columns.
+    /// Opens all files that match `path` as one table. The last part of the path may contain `*` and `?`. Fails with 58P01
+    /// if no file matches, 42501 if a file may not be read, 0A000 for unsupported content, and 42804 if the files have
+    /// different columns.
     fn table(&self, path: &str) -> Result<Arc<dyn VirtualTable>>;
 
-    /// A file as a table, for an import. Reading fails for a time with nanoseconds, which [`Files::table`] cuts off.
+    /// Opens a file as a table for an import. Reading fails on a time with nanoseconds, which [`Files::table`] would
+    /// truncate.
     fn exact_table(&self, path: &str) -> Result<Arc<dyn VirtualTable>>;
 
-    /// Begins a file with rows of these columns, in the format that the path's ending names. A file that is there
-    /// stays as it is until the new one is finished. Fails with 42501 where it may not be written, 58030 for other
-    /// troubles with it, 0A000 for formats and columns that cannot be written.
+    /// Starts writing a file with these columns, in the format that the path's extension names. An existing file stays
+    /// unchanged until the new one is finished. Fails with 42501 if the file may not be written, 58030 for other file
+    /// errors, and 0A000 for unsupported formats and columns.
     fn create(&self, path: &str, columns: &[ResultColumn]) -> Result<Box<dyn FileWriter>>;
 }
 
-/// Writes rows to a file. What is dropped before it is finished leaves nothing.
+/// Writes rows to a file. If the writer is dropped before it is finished, it leaves no file behind.
 pub trait FileWriter {
     fn write(&mut self, batch: &RecordBatch) -> Result<()>;
 
-    /// The file is whole and durable.
+    /// Completes the file and makes it durable.
     fn finish(self: Box<Self>) -> Result<()>;
 }
 
 /// A system collection that superusers can read.
 pub struct SystemTable {
-    /// Without a key: its rows are not placed by one.
+    /// The definition of the system collection. It has no key, because its rows are not assigned to shards by key.
     pub collection: Arc<Collection>,
-    /// Of the rows that there are for statements, as SQL.
+    /// The SQL condition that selects the rows which statements can see.
     pub condition: &'static str,
 }
 
 /// The sessions of this node, for the functions that act on them.
 pub trait Sessions: Send + Sync {
-    /// Ends what a session does, or the session itself; false when there is none of that number. `by`: who asks for
-    /// it; 42501 when the role may not.
+    /// Cancels a session's statement or terminates the session. Returns false if no session has this process id. Fails with
+    /// 42501 if the requesting role `by` lacks the privilege.
     fn signal(&self, by: RoleId, process_id: i32, signal: Signal) -> Result<bool>;
 
     /// The channels that a session listens to.
@@ -281,8 +282,8 @@ pub trait Sessions: Send + Sync {
     /// The sessions that keep a session from getting a lock.
     fn blockers(&self, process_id: i32) -> Vec<i32>;
 
-    /// Discards the entries of `pg_stat_statements` that have these OIDs of a role and a database and this id; 0 stands
-    /// for any. 42501 unless `by` is a superuser.
+    /// Discards entries of `pg_stat_statements`. `only` selects them by role OID, database OID and query id, and 0 matches
+    /// any value. Fails with 42501 unless `by` is a superuser.
     fn reset_statements(&self, by: RoleId, only: [i64; 3]) -> Result<()>;
 
     /// The node's clock, in microseconds since 1970.
@@ -297,24 +298,24 @@ pub enum Signal {
     Terminate,
 }
 
-/// A sequence and where it stands.
+/// A sequence with its current state.
 #[derive(Debug, Clone)]
 pub struct SequenceState {
     pub definition: Arc<Sequence>,
     pub position: Position,
-    /// Further values that are reserved for it already.
+    /// The number of further values that are already reserved for the sequence.
     pub reserved: u64,
 }
 
-/// What a call of `nextval` and its like names a sequence by.
+/// The way in which a call such as `nextval` identifies a sequence.
 #[derive(Debug, Clone, Copy)]
 pub enum SequenceRef<'a> {
-    /// As `pg_class` gives it.
+    /// The sequence's OID in `pg_class`.
     Oid(i64),
     Name(&'a str),
 }
 
-/// What an advisory lock is named by. Names of one kind are never those of the other.
+/// The key of an advisory lock. Keys of different variants never refer to the same lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum AdvisoryKey {
     One(i64),
@@ -325,20 +326,20 @@ pub enum AdvisoryKey {
 pub struct AdvisoryLock {
     pub key: AdvisoryKey,
     pub is_shared: bool,
-    /// It ends with the transaction, and not with the session.
+    /// Whether the lock is released at the end of the transaction instead of the session.
     pub is_of_transaction: bool,
 }
 
 /// The advisory locks of a session, as one statement uses them. None of the calls waits.
 pub trait AdvisoryLocks: Send + Sync {
-    /// Takes a lock; false when another session is in the way. If the statement `waits` for it, it fails
-    /// then, and runs again later.
+    /// Tries to take an advisory lock, and returns false if another session holds a conflicting one. If `waits` is set, a
+    /// conflict fails the statement instead, and the statement is retried later.
     fn lock(&self, lock: AdvisoryLock, waits: bool) -> Result<bool>;
 
-    /// Gives a lock of the session back; false when it has none.
+    /// Releases a session-level advisory lock. Returns false if the session does not hold it.
     fn unlock(&self, key: AdvisoryKey, is_shared: bool) -> bool;
 
-    /// Gives all locks of the session back.
+    /// Releases all session-level advisory locks of the session.
     fn unlock_all(&self);
 }
 
@@ -350,8 +351,8 @@ pub trait Notifications: Send + Sync {
 
 /// The sequences of the node, as one statement uses them. None of the calls waits.
 pub trait Sequences: AdvisoryLocks + Notifications {
-    /// The next value. 42P01 when there is no such sequence, 42809 for another relation, 2200H when
-    /// there is no further value.
+    /// Returns the next value of a sequence. Fails with 42P01 if it does not exist, 42809 if the relation is not a
+    /// sequence, and 2200H if the sequence is exhausted.
     fn next(&self, sequence: SequenceRef<'_>) -> Result<i64>;
 
     /// The session's last value of the sequence; 55000 when it has none.
@@ -360,7 +361,8 @@ pub trait Sequences: AdvisoryLocks + Notifications {
     /// The session's last value of any sequence; 55000 when it has none.
     fn last(&self) -> Result<i64>;
 
-    /// Sets the last value, or the next one unless `is_called`. 22003 when it is out of bounds.
+    /// Sets the last value of a sequence, or its next value if `is_called` is false. Fails with 22003 if the value is out
+    /// of bounds.
     fn set(&self, sequence: SequenceRef<'_>, value: i64, is_called: bool) -> Result<()>;
 
     /// The sequence that belongs to a column, as `schema.name`.
@@ -375,7 +377,7 @@ pub struct Setting {
     pub description: &'static str,
 }
 
-/// Rows of a table that are read one piece after the other; that may block.
+/// An iterator over the rows of a table, one batch at a time. Advancing it may block.
 pub type Pieces = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
 
 /// A table whose rows are computed when a statement reads them.
@@ -385,17 +387,18 @@ pub trait VirtualTable: Send + Sync {
     /// All rows, typed as `nodedb_types::arrow_map` maps [`VirtualTable::columns`].
     fn rows(&self) -> Result<RecordBatch>;
 
-    /// Its OID in `pg_class`.
+    /// The table's OID in `pg_class`, if it has one.
     fn oid(&self) -> Option<i64> {
         None
     }
 
-    /// There is never a row, so that what joins it needs no plan.
+    /// Whether the table never has any rows, so that joins with it need not be planned.
     fn is_always_empty(&self) -> bool {
         false
     }
 
-    /// The columns at these positions, ascending, of all rows, piece by piece. `None`: it has its rows as a whole.
+    /// Reads the given columns of all rows, one batch at a time. The positions must be ascending. Returns `None` if the
+    /// table can only return all rows at once.
     fn pieces(&self, _columns: &[usize]) -> Option<Pieces> {
         None
     }
@@ -405,7 +408,7 @@ pub trait VirtualTable: Send + Sync {
         None
     }
 
-    /// The earlier part of the statement, by its position, whose rows are to replace this table.
+    /// If this table stands for the rows that an earlier part of the statement returns, the position of that part.
     fn written_by(&self) -> Option<usize> {
         None
     }
@@ -416,14 +419,14 @@ pub trait VirtualTable: Send + Sync {
 pub struct ResultColumn {
     pub name: String,
     pub data_type: DataType,
-    /// What a client of PostgreSQL's protocol is told that it is, if not that.
+    /// The type that is reported to clients of the PostgreSQL protocol, if it differs from `data_type`.
     pub shown_as: Option<CatalogType>,
     pub source: ColumnSource,
 }
 
-/// The column of a table that a result column shows: the table's OID and the column's number, or zeros.
+/// The table column that a result column comes from: the table's OID and the column's number, or zeros if there is none.
 ///
-/// It is not part of a result's shape, so all are equal.
+/// It is not part of a result's shape, so all values of this type compare as equal.
 #[derive(Debug, Clone, Copy, Default, Eq)]
 pub struct ColumnSource {
     pub table: u32,
@@ -436,29 +439,30 @@ impl PartialEq for ColumnSource {
     }
 }
 
-/// What SQL can ask about the session it runs in.
+/// The properties of a session that SQL statements can read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionInfo {
-    /// The role whose rights count.
+    /// The current role, whose privileges are checked.
     pub user: String,
     pub role: RoleId,
-    /// As which the client has logged in.
+    /// The role that the client logged in as.
     pub session_user: String,
     pub database: String,
-    /// As `version()` and `server_version` say it, such as `15.0 (NodeDB 0.1.0)`.
+    /// The version that `version()` and `server_version` report, such as `15.0 (NodeDB 0.1.0)`.
     pub server_version: String,
-    /// As the cancel key names the session.
+    /// The process id that identifies the session in its cancel key.
     pub process_id: i32,
-    /// Its time zone and the formats of text.
+    /// The session's time zone and text formats.
     pub style: Style,
     pub text: crate::text_search::TextSettings,
-    /// Where names without a schema are looked up.
+    /// The search path, in which names without a schema are looked up.
     pub path: Arc<SearchPath>,
-    /// Row policies leave rows out; if not, a statement fails where they would.
+    /// The setting `row_security`. If it is true, row policies filter rows. If it is false, a statement that they would
+    /// filter fails instead.
     pub row_security: bool,
     /// The setting `system_time`, a timestamp or the number of a commit.
     pub system_time: Option<Arc<str>>,
-    /// Set in a nested statement that runs as another role: the role of the statement that has caused it.
+    /// The role of the calling statement, if this is a nested statement that runs as another role.
     pub acts_for: Option<String>,
     /// The roles that the setting `trusted_owners` lists. `None` if all roles are trusted.
     pub trusted_owners: Option<Vec<String>>,
@@ -487,8 +491,8 @@ pub fn is_ordering_class(name: &str) -> bool {
             .any(|known| known.catalog_name == of)
 }
 
-/// An option of `ADD PRIMARY KEY` that also makes the table system-versioned. `pg_dump` carries it, so that the views which
-/// read the table's history can be restored.
+/// An option of `ADD PRIMARY KEY` that also makes the table system-versioned. It appears in the output of `pg_dump`, so
+/// that views on the table's history can be restored.
 pub const VERSIONING_OPTION: &str = "system_versioning";
 
 /// Whether a foreign key can refer to the columns of an index.

@@ -62,7 +62,7 @@ fn time_rank(data_type: DataType) -> Option<u8> {
     })
 }
 
-/// Whether a value of `from` becomes one of `to` without being asked to.
+/// Whether there is an implicit cast from `from` to `to`.
 pub fn casts_implicitly(from: DataType, to: DataType) -> bool {
     let (from, to) = (plain(from), plain(to));
     if from == to {
@@ -146,7 +146,8 @@ pub fn comparison_type(left: DataType, right: DataType) -> Option<DataType> {
         .or_else(|| casts_implicitly(right, left).then(|| plain(left)))
 }
 
-/// Precision and scale that hold every integer of a type, or a numeric's own.
+/// Returns the precision and scale of a numeric type, or those needed for every value of an integer type. `None` for other
+/// types and for a `numeric` without a precision.
 pub(crate) fn digits(data_type: DataType) -> Option<(u8, u8)> {
     match data_type {
         DataType::Int2 => Some((5, 0)),
@@ -157,7 +158,7 @@ pub(crate) fn digits(data_type: DataType) -> Option<(u8, u8)> {
     }
 }
 
-/// A numeric that holds every value of both exactly.
+/// Returns a numeric type that holds every value of both types exactly.
 pub fn exact_type(left: DataType, right: DataType) -> DataType {
     match (digits(left), digits(right)) {
         (Some((p1, s1)), Some((p2, s2))) => {
@@ -173,8 +174,8 @@ pub fn exact_type(left: DataType, right: DataType) -> DataType {
     }
 }
 
-/// The common type of the branches of CASE, COALESCE, UNION, VALUES and the like; `None` stands
-/// for a literal of unknown type. All unknown gives text.
+/// Returns the common type of the branches of `CASE`, `COALESCE`, `UNION`, `VALUES` and the like. `None` stands for a
+/// literal of unknown type. If all types are unknown, the result is `text`.
 pub fn common_type(
     what: &str,
     types: impl IntoIterator<Item = Option<DataType>>,
@@ -256,12 +257,12 @@ pub fn casts_on_assignment(from: DataType, to: DataType) -> bool {
         || Cast::find(from, to).is_some()
 }
 
-/// Whether it is one of the three types.
+/// Whether the type is `vector`, `halfvec` or `sparsevec`.
 pub(crate) fn is_vector(data_type: DataType) -> bool {
     data_type.is_dense_vector() || data_type.without_length() == SPARSEVEC
 }
 
-/// Whether every value of an integer or numeric type is one of the numeric type `to`.
+/// Whether the numeric type `to` can hold every value of the integer or numeric type `from`.
 pub(crate) fn is_widening(from: DataType, to: DataType) -> bool {
     match (digits(from), to) {
         (Some((all, scale)), DataType::Numeric(Some((to_all, to_scale)))) => {

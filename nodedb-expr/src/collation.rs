@@ -60,10 +60,11 @@ pub fn is_collatable(of: DataType) -> bool {
     matches!(of, DataType::Text(_) | DataType::Char(_) | CITEXT)
 }
 
-/// Checks the collation of a column or an expression of a type. Returns the name, unless it is that of the default.
+/// Validates a collation for a column or expression of the type `of`. Returns its name, or `None` for the default
+/// collation.
 ///
-/// Fails with 42704 for an unknown name, with 42804 for a type without collations, and with 0A000 for a locale on an
-/// array or a `citext`.
+/// Fails with 42704 for an unknown name, with 42804 for a type without collations, and with 0A000 for a locale on an array
+/// or a `citext`.
 pub fn checked_collation(
     name: &sqlparser::ast::ObjectName,
     of: DataType,

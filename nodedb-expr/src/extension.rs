@@ -11,13 +11,13 @@ use nodedb_types::{CollectionId, DataType, RelationName, RoleId};
 #[derive(PartialEq, Debug)]
 pub struct Package {
     pub name: &'static str,
-    /// The id of its object. It is fixed, so two transactions cannot both install it.
+    /// The catalog id of the installed extension. It is fixed, so two transactions cannot both install the extension.
     pub id: CollectionId,
     pub version: &'static str,
     pub summary: &'static str,
-    /// Those that need the extension.
+    /// The names of the functions that can be called only while the extension is installed.
     pub functions: &'static [&'static str],
-    /// The OIDs of its types.
+    /// The OIDs of the extension's types.
     pub types: &'static [u32],
 }
 
@@ -32,20 +32,20 @@ const fn package(number: u32, name: &'static str, version: &'static str) -> Pack
     }
 }
 
-/// It is installed in a new database.
+/// The extension `plpgsql`, which is installed in every new database.
 pub static PLPGSQL: Package = Package {
     summary: "PL/pgSQL procedural language",
     ..package(1, "plpgsql", "1.0")
 };
 
-/// Statements are measured in the databases that have it.
+/// The extension `pg_stat_statements`. Statements are measured in the databases in which it is installed.
 pub static STAT_STATEMENTS: Package = Package {
     summary: "track planning and execution statistics of all SQL statements executed",
     functions: &["pg_stat_statements_reset"],
     ..package(20, "pg_stat_statements", "1.10")
 };
 
-/// By name.
+/// All extensions that can be installed, ordered by name.
 pub static PACKAGES: [&Package; 12] = [
     &Package {
         summary: "support for indexing common datatypes in GIN",
@@ -127,13 +127,13 @@ impl Package {
         PACKAGES.into_iter().find(|package| package.name == name)
     }
 
-    /// The one that a function needs.
+    /// Returns the extension that must be installed to call the function `name`, if there is one.
     pub fn of_function(name: &str) -> Option<&'static Package> {
         let mut all = PACKAGES.into_iter();
         all.find(|package| package.functions.contains(&name))
     }
 
-    /// Whether it has this type, or that of this array's elements.
+    /// Whether the extension provides this type or, for an array, its element type.
     pub fn has_type(&self, data_type: DataType) -> bool {
         self.types.contains(&data_type.element_or_self().oid())
     }
@@ -147,7 +147,8 @@ pub struct Extension {
     pub name: RelationName,
     pub comment: Option<String>,
     pub access: Access,
-    /// Only [`PLPGSQL`] is stored like this, because it counts as installed while nothing is stored.
+    /// Whether this entry records that the extension was dropped. Only [`PLPGSQL`] needs that, because it counts as
+    /// installed when it has no entry.
     pub is_dropped: bool,
 }
 

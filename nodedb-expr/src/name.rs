@@ -11,8 +11,8 @@ pub const PG_CATALOG: &str = "pg_catalog";
 
 pub const INFORMATION_SCHEMA: &str = "information_schema";
 
-/// Names with a separator between them, in quotes or folded to lower case, as in `public."T"`. `None` for a text
-/// that is something else.
+/// Splits a text such as `public."T"` into names at `separator`. Unquoted names are folded to lower case. Returns `None` if
+/// the text is malformed.
 pub fn names_in(text: &str, separator: char) -> Option<Vec<String>> {
     let mut parts = Vec::new();
     let mut rest = text.trim();
@@ -49,7 +49,7 @@ pub fn names_in(text: &str, separator: char) -> Option<Vec<String>> {
     }
 }
 
-/// The 42P01 for a text that names no relation.
+/// Creates the 42P01 error for a relation name that does not exist.
 pub fn no_relation(text: &str) -> Failure {
     let name = names_in(text, '.').map_or_else(|| text.to_owned(), |parts| parts.join("."));
     Failure::new(
@@ -58,7 +58,7 @@ pub fn no_relation(text: &str) -> Failure {
     )
 }
 
-/// The schema, if there is one, and the name in a text such as `public."T"`. Fails for a text that is no name.
+/// Parses a text such as `public."T"` into an optional schema and a name. Fails if the text is not a valid name.
 pub fn relation_name(text: &str) -> Result<(Option<String>, String)> {
     let mut parts = names_in(text, '.')
         .ok_or_else(|| Failure::new(SqlState::InvalidName, "invalid name syntax"))?;
@@ -114,7 +114,8 @@ pub fn name_parts(name: &ObjectName) -> Result<Vec<&Ident>> {
         .collect()
 }
 
-/// A schema (if given) and a name, without a database.
+/// Splits a possibly qualified name into its schema (if given), its name and its source span. A database qualifier is
+/// dropped.
 pub fn schema_and_name(name: &ObjectName) -> Result<(Option<String>, String, Span)> {
     let parts = name_parts(name)?;
     match parts[..] {
@@ -128,7 +129,7 @@ pub fn schema_and_name(name: &ObjectName) -> Result<(Option<String>, String, Spa
     }
 }
 
-/// The 42501 for an object of this kind.
+/// Creates the "permission denied" error (42501) for an object of the given kind and name.
 pub fn denied(kind: &str, name: &str) -> Failure {
     let message = format!("permission denied for {kind} {name}");
     Failure::new(SqlState::InsufficientPrivilege, message)

@@ -12,7 +12,7 @@ pub fn sequence_oid(sequence: &Sequence) -> i64 {
     SEQUENCE_OIDS + i64::from(sequence.id.0)
 }
 
-/// The id of the sequence with an OID of `pg_class`. The sequence may not exist.
+/// Converts an OID of `pg_class` to a sequence id. It does not check that the sequence exists.
 pub fn sequence_of_oid(oid: i64) -> Option<SequenceId> {
     let id = oid.checked_sub(SEQUENCE_OIDS)?;
     u32::try_from(id).ok().map(SequenceId)
@@ -37,24 +37,24 @@ pub const PG_CATALOG_OID: i64 = 11;
 pub const PUBLIC_OID: i64 = 2200;
 pub const INFORMATION_SCHEMA_OID: i64 = 13_000;
 
-/// The superuser that always exists.
+/// The OID of the superuser that always exists.
 pub const OWNER_OID: i64 = 10;
 
 pub fn collection_oid(id: CollectionId) -> i64 {
     COLLECTION_OIDS + i64::from(id.0)
 }
 
-/// It stays the same when the table is rewritten.
+/// Returns the OID of a table. It stays the same when the table is rewritten.
 pub fn table_oid(table: &Collection) -> i64 {
     collection_oid(table.first_id())
 }
 
-/// Of the default of a column.
+/// Returns the OID of a column's default.
 pub fn default_oid(table: &Collection, column: usize) -> i64 {
     DEFAULT_OIDS + (i64::from(table.first_id().0) * COLUMNS_MAX as i64 + column as i64) % (1 << 28)
 }
 
-/// Of the rule that PostgreSQL would have behind a view.
+/// Returns the OID of the rewrite rule that PostgreSQL would have for a view.
 pub fn rule_oid(view: i64) -> i64 {
     RULE_OIDS + view
 }
@@ -63,7 +63,7 @@ pub fn index_oid(index: &Index) -> i64 {
     INDEX_OIDS + i64::from(index.id.0)
 }
 
-/// The index that PostgreSQL would have behind a primary key.
+/// Returns the OID of the index that PostgreSQL would have for a table's primary key.
 pub fn key_index_oid(collection: &Collection) -> i64 {
     KEY_OIDS + i64::from(collection.first_id().0)
 }
@@ -76,22 +76,22 @@ pub fn constraint_oid(collection: &Collection) -> i64 {
     CONSTRAINT_OIDS + i64::from(collection.first_id().0)
 }
 
-/// Of a collection's check constraint, by its position.
+/// Returns the OID of the collection's check constraint at position `at`.
 pub fn check_oid(collection: &Collection, at: usize) -> i64 {
     CHECK_OIDS + i64::from(collection.first_id().0) * CHECKS_MAX + at as i64
 }
 
-/// Of the constraint that has made a unique index.
+/// Returns the OID of the constraint that created a unique index.
 pub fn unique_oid(index: &Index) -> i64 {
     UNIQUE_OIDS + i64::from(index.id.0)
 }
 
-/// Of a collection's foreign key, by its position.
+/// Returns the OID of the collection's foreign key at position `at`.
 pub fn reference_oid(collection: &Collection, at: usize) -> i64 {
     REFERENCE_OIDS + i64::from(collection.first_id().0) * CHECKS_MAX + at as i64
 }
 
-/// Of a collection's row policy, by its position.
+/// Returns the OID of the collection's row policy at position `at`.
 pub fn policy_oid(collection: &Collection, at: usize) -> i64 {
     POLICY_OIDS + i64::from(collection.first_id().0) * CHECKS_MAX + at as i64
 }

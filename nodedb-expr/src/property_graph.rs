@@ -30,13 +30,13 @@ pub struct PropertyGraph {
 /// A vertex table or an edge table.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Element {
-    /// Unique in the graph.
+    /// The alias of the element table. It is unique in the graph.
     pub alias: String,
     /// The number of columns of its key. 0 for an edge table without a key.
     pub key_width: usize,
     /// For an edge table, the positions of its source and destination among the elements.
     pub ends: Option<[usize; 2]>,
-    /// At least one.
+    /// The labels of the element table. There is at least one.
     pub labels: Vec<Label>,
     /// The properties of all its labels.
     pub properties: Vec<String>,
@@ -91,7 +91,7 @@ impl PropertyGraph {
         [element.key_width, source, destination].map(|count| types.by_ref().take(count).collect())
     }
 
-    /// The type of a property. It is the same in all element tables, but for lengths and digits.
+    /// Returns the type of a property. All element tables agree on it, except for length and precision.
     pub fn property_type(&self, name: &str) -> Option<DataType> {
         let mut start = 0;
         for element in &self.elements {
@@ -139,7 +139,7 @@ impl PropertyGraph {
         })
     }
 
-    /// The statement that creates the graph, with nothing left to defaults.
+    /// Returns the statement that creates the graph, with all defaults written out.
     pub fn definition(&self) -> Result<syntax::CreateGraph> {
         let queries = self.element_queries()?;
         let mut tables = Vec::new();

@@ -10,7 +10,7 @@ pub(crate) fn check_size(bytes: usize) -> Result<()> {
     Ok(())
 }
 
-/// Fails with 54000 for a value of more bytes than a statement may hold.
+/// Fails with 54000 if a value of `bytes` bytes exceeds the size limit of a statement.
 pub(crate) fn check_length(bytes: usize) -> Result<()> {
     match bytes > limits::STATEMENT_BYTES_MAX {
         true => Err(Failure::new(
@@ -21,7 +21,7 @@ pub(crate) fn check_length(bytes: usize) -> Result<()> {
     }
 }
 
-/// What a value takes beside itself, bytes.
+/// Returns the bytes that a value occupies on the heap, not counting the `Value` itself.
 pub fn heap_bytes(value: &Value) -> usize {
     match value {
         Value::Text(text) | Value::Jsonb(text) => text.len(),

@@ -10,7 +10,8 @@ use sqlparser::ast;
 
 use crate::name::schema_and_name;
 
-/// The type of arrays of a type, which for an array is its own. 0A000 where there are none.
+/// Returns the array type for an element type. An array type is returned unchanged. Fails with 0A000 if arrays of the type
+/// are not supported.
 pub fn array_type(element: DataType) -> Result<DataType> {
     match (Element::of(element), element) {
         (Some(element), _) => Ok(DataType::Array(element)),
@@ -22,14 +23,14 @@ pub fn array_type(element: DataType) -> Result<DataType> {
     }
 }
 
-/// A date or time type with its declared precision. More digits than there are mean all of them.
+/// Applies a declared precision to a date or time type. A precision above the maximum is reduced to the maximum.
 pub fn with_precision(of: DataType, digits: Option<u64>) -> DataType {
     let digits = digits.map(|digits| digits.min(PRECISION_MAX.into()) as u8);
     digits.and_then(|n| of.with_precision(n)).unwrap_or(of)
 }
 
-/// The type that a declaration or cast names.
-/// Fails with 42704 for unknown names, 0A000 for types that exist elsewhere.
+/// Resolves the built-in type that a declaration or cast names. Fails with 42704 for an unknown name, and with 0A000 for a
+/// known type that is not supported.
 pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
     use ast::{DataType as T, TimezoneInfo as Zone};
     Ok(match declared {
@@ -214,7 +215,8 @@ fn shape(modifiers: &[String], geography: bool) -> Result<DataType> {
     }
 }
 
-/// The type that a declaration names, if it is stored as another one: `name`, `oid`, `varchar` without a length.
+/// Returns the declared type if its values are stored as another type, as for `name`, `oid` and `varchar` without a length.
+/// Otherwise `None`.
 pub fn catalog_type(declared: &ast::DataType) -> Option<CatalogType> {
     use ast::DataType as T;
     match declared {

@@ -16,7 +16,7 @@ use crate::type_name::{array_type, data_type};
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct UserType {
-    /// Of the same kind as those of collections.
+    /// The id of the type. Types and collections use the same kind of id.
     pub id: CollectionId,
     pub name: RelationName,
     pub body: Body,
@@ -35,26 +35,27 @@ pub enum Body {
 pub struct Composite {
     row: RowType,
     definition: Option<Pin>,
-    /// The number of attributes that it has ever had. The next one gets this slot.
+    /// The number of attributes that the type has ever had, dropped ones included. It is also the slot of the next new
+    /// attribute.
     pub slots: usize,
 }
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Domain {
-    /// What it is declared over.
+    /// The base type that the domain is declared over.
     pub base: Declared,
     pub not_null: bool,
-    /// As SQL.
+    /// The domain's default, as an SQL expression.
     pub default: Option<String>,
-    /// Conditions of `VALUE`, by name.
+    /// The domain's named CHECK constraints, which are conditions on `VALUE`.
     pub checks: Vec<Check>,
 }
 
-/// What the name of a type in a declaration means.
+/// The resolved type of a declaration: a data type, and the domain if the declaration names one.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Declared {
     pub data_type: DataType,
-    /// Set if it names a domain. `data_type` is the domain's base type then.
+    /// The id of the domain, if the declaration names one. `data_type` is then the domain's base type.
     pub domain: Option<CollectionId>,
 }
 
@@ -68,7 +69,8 @@ impl From<DataType> for Declared {
 }
 
 impl Declared {
-    /// The type for a place that checks no constraints. Fails with 0A000 for a domain. `place`: as in "an array".
+    /// Returns the data type, or fails with 0A000 if it is a domain. Use it where a domain's constraints would not be
+    /// checked. `place` names that use in the error message, such as "an array".
     pub fn without_domain(self, place: &str) -> Result<DataType> {
         match self.domain {
             Some(_) => Err(Failure::unsupported(format!(
@@ -78,7 +80,7 @@ impl Declared {
         }
     }
 
-    /// The type of the catalog that it names, or whose arrays it names.
+    /// Returns the id of the user-defined type that the declaration names, directly or as the element type of an array.
     pub fn object(self) -> Option<CollectionId> {
         self.domain
             .or_else(|| oid::object_of(self.data_type.user_oid()?))
@@ -110,7 +112,7 @@ impl UserType {
         oid::of_type(self.id)
     }
 
-    /// What its name means.
+    /// Returns the type that a declaration gets when it names this user-defined type.
     pub fn declared(&self) -> Declared {
         match &self.body {
             Body::Enum(labels) => labels.data_type().into(),
@@ -129,7 +131,8 @@ impl UserType {
         }
     }
 
-    /// The types of its attributes, or its base type.
+    /// Returns the types that this type is built from: the attribute types of a composite type, or the base type of a
+    /// domain.
     pub fn parts(&self) -> Vec<Declared> {
         match &self.body {
             Body::Enum(_) => Vec::new(),
@@ -138,7 +141,7 @@ impl UserType {
         }
     }
 
-    /// The same type under another name.
+    /// Returns a copy of the type with a new name.
     pub fn renamed(&self, name: RelationName) -> Result<UserType> {
         let body = match &self.body {
             Body::Enum(own) => Body::Enum(own.changed(name.clone(), own.labels().to_vec())),
@@ -157,7 +160,8 @@ impl UserType {
         })
     }
 
-    /// The same with the definitions that `link` gives the types of its parts. `None` if that changes nothing.
+    /// Returns a copy of the type whose attribute types or base type are replaced by the definitions that `link` returns.
+    /// `None` if `link` replaces none.
     pub fn linked(&self, link: impl Fn(DataType) -> Option<DataType>) -> Option<UserType> {
         self.parts().iter().find_map(|part| link(part.data_type))?;
         let relink = |of: &mut DataType| *of = link(*of).unwrap_or(*of);
@@ -177,8 +181,8 @@ impl UserType {
     }
 }
 
-/// What a declaration names. `find` looks a name up in the catalog. A built-in type hides those that are named without
-/// their schema.
+/// Resolves the type name in a declaration. `find` looks a name up in the catalog. For an unqualified name, a built-in type
+/// takes precedence over a user-defined one.
 ///
 /// Fails with 42704 for an unknown name, and with 0A000 for a type of PostgreSQL that is not supported.
 pub fn declared(

@@ -21,35 +21,36 @@ typedef struct ndb_connection ndb_connection;
 /* The answer to a request, as it arrives. */
 typedef struct ndb_result ndb_result;
 
-/* What the functions return. */
+/* The status that a function returns when it succeeds. */
 #define NDB_OK 0
 #define NDB_ERROR 1
-/* A result has no more rows. */
+/* The status that a function returns when a result has no more rows. */
 #define NDB_DONE 2
 #define NDB_TIMEOUT 3
 
-/* What ndb_result_wait waits for: rows that can be read at once, or the end if there are no more. */
+/* Makes ndb_result_wait wait until rows can be read without blocking, or until the request ends if it has no more rows. */
 #define NDB_UNTIL_ROWS 0
-/* The end of the request. All its rows are kept in memory. */
+/* Makes ndb_result_wait wait for the end of the request. All its rows are kept in memory. */
 #define NDB_UNTIL_END 1
 
-/* A flag of ndb_result_json: a bigint is a string, also in an array. */
+/* A flag of ndb_result_json: writes bigint values as JSON strings, also inside arrays. */
 #define NDB_BIGINT_AS_STRING 1
 
-/* The kinds of ndb_value. */
+/* The kind of an ndb_value that is SQL's NULL. */
 #define NDB_NULL 0
-/* `integer` is 0 for false. */
+/* The kind of an ndb_value that is a Boolean. Its field `integer` is 0 for false. */
 #define NDB_BOOL 1
-/* `integer`. As a literal of SQL, it is an integer if it fits and otherwise a bigint. */
+/* The kind of an ndb_value that is a whole number, in the field `integer`. Like an SQL literal, it has the type integer if
+ * it fits, and otherwise bigint. */
 #define NDB_INT 2
-/* `real`, as double precision. */
+/* The kind of an ndb_value that is a double precision number, in the field `real`. */
 #define NDB_DOUBLE 3
-/* `length` bytes of UTF-8 at `data`. As a quoted literal of SQL, it takes the type that it meets. For an array it can
- * also be a JSON array of up to 4 MiB. */
+/* The kind of an ndb_value that is text: `length` bytes of UTF-8 at `data`. Like a quoted SQL literal, it takes its type
+ * from the context. Where an array is expected, it can also be a JSON array of up to 4 MiB. */
 #define NDB_TEXT 4
-/* `length` bytes at `data`, as bytea. */
+/* The kind of an ndb_value that is a bytea: `length` bytes at `data`. */
 #define NDB_BYTES 5
-/* `length` floats at `data`, as a vector. */
+/* The kind of an ndb_value that is a vector: `length` floats at `data`. */
 #define NDB_VECTOR 6
 
 /* A parameter. The call that takes it copies its data. */
@@ -63,9 +64,10 @@ typedef struct ndb_value {
     const char *type_name;
 } ndb_value;
 
-/* Why a call has failed. Only the first two strings are never NULL. Free it with ndb_error_free. */
+/* The error of a failed call. `sqlstate` and `message` are always set; the other strings may be NULL. Free it with
+ * ndb_error_free. */
 typedef struct ndb_error {
-    /* Five characters, such as "23505". */
+    /* The SQLSTATE of the error: five characters, such as "23505". */
     const char *sqlstate;
     const char *message;
     const char *detail;
@@ -74,7 +76,7 @@ typedef struct ndb_error {
     const char *table;
     const char *column;
     const char *constraint;
-    /* The character of the statement, from 1; otherwise 0. */
+    /* The character position of the error in the statement, starting at 1. It is 0 if the error has no position. */
     uint32_t position;
 } ndb_error;
 
@@ -139,7 +141,7 @@ ndb_value ndb_int(int64_t value);
 
 ndb_value ndb_double(double value);
 
-/* The value points to the string. NULL gives NDB_NULL. */
+/* Makes a text parameter that points to the string without copying it. NULL gives NDB_NULL. */
 ndb_value ndb_text(const char *text);
 
 ndb_value ndb_bytes(const void *bytes, size_t length);
@@ -166,8 +168,9 @@ int ndb_close(ndb_connection *connection, ndb_error **error);
  * Any thread may call it, but no signal handler. */
 void ndb_cancel(ndb_connection *connection);
 
-/* For event loops: a non-blocking descriptor that gets bytes when results of the connection make progress. Discard them,
- * and call ndb_result_wait with a timeout of 0. A connection gives one descriptor, which the caller closes. */
+/* Creates a non-blocking file descriptor for event loops. It becomes readable when a result of the connection makes
+ * progress: discard its bytes, and call ndb_result_wait with a timeout of 0. Each connection provides only one descriptor,
+ * which the caller closes. */
 int ndb_descriptor(ndb_connection *connection, int *descriptor, ndb_error **error);
 
 /* ---- Requests ----
@@ -185,8 +188,9 @@ int ndb_query(
     ndb_result **result,
     ndb_error **error);
 
-/* Starts a LIVE SELECT in a session of its own, so the connection stays free. `result` is required. Its rows are events,
- * with the columns event, row_id, after_id and more before those of the query. Freeing the result ends the query. */
+/* Starts a LIVE SELECT in a separate session, so the connection stays free. `result` is required. Each of its rows is an
+ * event: the columns event, row_id, after_id and others come first, then the columns of the query. Freeing the result ends
+ * the query. */
 int ndb_live(
     ndb_connection *connection,
     const char *sql,
@@ -238,16 +242,17 @@ int ndb_search(
 /* Begins a transaction. BEGIN, COMMIT, ROLLBACK and savepoints also work as SQL. */
 int ndb_begin(ndb_connection *connection, ndb_result **result, ndb_error **error);
 
-/* Fails with 25P02, and rolls back, if a request of the transaction has failed. */
+/* Commits the transaction. If a request in the transaction has failed, it rolls back instead and fails with 25P02. */
 int ndb_commit(ndb_connection *connection, ndb_result **result, ndb_error **error);
 
 int ndb_rollback(ndb_connection *connection, ndb_result **result, ndb_error **error);
 
-/* The command of its result is "IN TRANSACTION", "IN FAILED TRANSACTION", or empty. */
+/* Pings the server. The command tag of the result is the transaction status: "IN TRANSACTION", "IN FAILED TRANSACTION", or
+ * empty. */
 int ndb_ping(ndb_connection *connection, ndb_result **result, ndb_error **error);
 
-/* Presents the schema that ndb generate has written. Fails with 55N02, which names the column, if the database does not
- * fit it. After a later change of the database, requests fail in the same way. */
+/* Declares the schema that the client expects, as written by ndb generate. Fails with 55N02, which names the column, if
+ * the database does not match it. If a later schema change breaks the match, requests fail in the same way. */
 int ndb_expect_schema(ndb_connection *connection, const char *schema, ndb_result **result, ndb_error **error);
 
 /* ---- Results ----
@@ -273,10 +278,11 @@ int ndb_result_json(ndb_result *result, int flags, const char **rows, ndb_error 
  * field's metadata has its SQL type. The caller releases the stream, which stays valid after ndb_result_free. */
 int ndb_result_arrow(ndb_result *result, struct ArrowArrayStream *stream, ndb_error **error);
 
-/* The columns are known after a row was read or a wait has succeeded. Before that it returns 0. */
+/* Returns the number of columns. It is 0 until a row has been read or a wait has succeeded. */
 size_t ndb_result_column_count(ndb_result *result);
 
-/* NULL if there is no such column. This string and those of the next functions are valid until the result is freed. */
+/* Returns the name of a column, or NULL if there is no such column. The string is valid until the result is freed, as are
+ * the strings of ndb_result_columns, ndb_result_command and ndb_result_notices. */
 const char *ndb_result_column_name(ndb_result *result, size_t column);
 
 /* The columns as JSON, such as [{"name": "id", "type": "bigint"}]. NULL if there are none. */
@@ -291,7 +297,7 @@ const char *ndb_result_notices(ndb_result *result);
 /* The number of rows that were returned or changed. -1 until the request has succeeded. */
 int64_t ndb_result_count(ndb_result *result);
 
-/* As ndb_cancel, for the request of this result. It also ends a live query. */
+/* Cancels the request of this result, like ndb_cancel. It also ends a live query. */
 void ndb_result_cancel(ndb_result *result);
 
 /* Frees a result. A request that has not ended is cancelled, so wait for a write first. NULL is allowed. */

@@ -4,10 +4,10 @@
 //! outcome, also when its task is aborted ([`Unfinished`]).
 
 use std::collections::VecDeque;
+use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
-use std::io::Write;
 
 use arrow::array::RecordBatch;
 use nodedb_client::{Notice, Rows};
@@ -26,10 +26,10 @@ pub type Columns = Arc<[(String, DataType)]>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub enum Until {
-    /// A batch can be taken, or the request has ended.
+    /// Wait until a batch is available or the request has ended.
     #[default]
     Rows,
-    /// The request has ended. All its rows are kept.
+    /// Wait until the request has ended. All its rows are buffered meanwhile.
     End,
 }
 
@@ -57,7 +57,8 @@ pub struct State {
     is_read: bool,
 }
 
-/// Gives an answer its outcome. Dropped, it says that the connection was closed.
+/// A guard that sets the outcome of an answer. If it is dropped unfinished, the answer fails with the error that the
+/// connection was closed.
 pub struct Unfinished(pub Arc<Answer>);
 
 impl Unfinished {
@@ -93,13 +94,13 @@ impl Answer {
         self.notifier.notify();
     }
 
-    /// Whether it keeps its connection from taking another request.
+    /// Whether the answer is still being read, which keeps its connection from taking another request.
     pub fn is_in_use(&self) -> bool {
         let state = self.state();
         !state.is_read && !state.is_abandoned
     }
 
-    /// Fails with 57014 if it was cancelled before it was sent.
+    /// Fails with 57014 if the request was cancelled before it was sent.
     pub fn check_wanted(&self) -> Result<()> {
         let message = "canceling statement due to user request";
         match self.state().is_cancelled {
@@ -108,13 +109,14 @@ impl Answer {
         }
     }
 
-    /// The rows that are under way are still kept: the request may end before the server sees the cancel.
+    /// Cancels the request. Rows in flight are still kept, because the request may finish before the server sees the
+    /// cancellation.
     pub fn cancel(&self) {
         self.state().is_cancelled = true;
         self.cancelled.notify_one();
     }
 
-    /// Cancels it, and discards its rows.
+    /// Cancels the request and discards its rows.
     pub fn abandon(&self) {
         let mut state = self.state();
         state.is_abandoned = true;
@@ -174,7 +176,8 @@ impl Answer {
         state.batches.len() >= BATCHES_MAX && state.until == Until::Rows
     }
 
-    /// Returns false after the timeout. A request that has failed fails the wait, for [`Until::Rows`] only after its last rows.
+    /// Waits for rows or for the end of the request. Returns false on timeout. If the request has failed, returns its
+    /// error; with [`Until::Rows`], only after all its rows have been taken.
     pub fn wait(&self, until: Until, timeout: Option<Duration>) -> Result<bool> {
         Ok(self.ready(until, timeout)?.is_some())
     }

@@ -66,7 +66,7 @@ async fn in_time(connecting: impl Future<Output = Result<Client>>) -> Result<Cli
 }
 
 impl Connection {
-    /// `location`: a URL, or the path of a data directory. `options`: `name=value` each.
+    /// Opens a connection. `location` is a URL or the path of a data directory. Each option has the form `name=value`.
     pub fn open(location: &str, options: &[&str]) -> Result<Connection> {
         // A debug build has this fault on purpose, for the test that no panic reaches the caller.
         debug_assert!(
@@ -104,7 +104,7 @@ impl Connection {
         })
     }
 
-    /// Another session with the same user, database and expected schema.
+    /// Opens another session with the same user, database and expected schema.
     pub fn open_again(&self) -> Result<Connection> {
         on_own_thread(|| {
             let lease = lock(&self.open).as_ref().map(|open| open.lease.duplicate());
@@ -128,7 +128,7 @@ impl Connection {
         }
     }
 
-    /// Starts a request. Fails with 55006 while the answer before it is still being read.
+    /// Starts a request. Fails with 55006 while the previous answer is still being read.
     pub fn send(&self, request: Request) -> Result<Arc<Answer>> {
         let mut open = lock(&self.open);
         let open = open.as_mut().ok_or_else(closed)?;
@@ -193,7 +193,7 @@ impl Connection {
         }
     }
 
-    /// The reading end of the [`Notifier`]. There is one for each connection.
+    /// Creates the socket of the [`Notifier`] and returns its reading end. Each connection can do this only once.
     pub fn notifications(&self) -> Result<OwnedFd> {
         let pair = UnixStream::pair().and_then(|(read, write)| {
             read.set_nonblocking(true)?;
@@ -206,7 +206,7 @@ impl Connection {
         Ok(read.into())
     }
 
-    /// Ends its requests and its session. The last connection to a data directory stops the node.
+    /// Ends the connection's requests and its session. Closing the last connection to a data directory stops the node.
     pub fn close(&self) -> Result<()> {
         let Some(mut open) = lock(&self.open).take() else {
             return Ok(());

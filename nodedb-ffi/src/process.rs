@@ -58,7 +58,7 @@ fn replaced() -> Failure {
     Failure::new(SqlState::ObjectInUse, message).with_hint("Close its connections first.")
 }
 
-/// Fails with 55000 in the child of a process that had connections. It takes no lock.
+/// Fails with 55000 if this process was forked from one that had open connections. It takes no lock.
 pub fn check_not_forked() -> Result<()> {
     let owner = OWNER.load(Ordering::Relaxed);
     if owner == 0 || owner == std::process::id() {
@@ -71,7 +71,8 @@ pub fn check_not_forked() -> Result<()> {
     )
 }
 
-/// Runs work on a new thread with a large stack and without signals. Threads that it starts have none either.
+/// Runs `work` on a new thread with a large stack and with signals blocked. Threads that `work` starts inherit the blocked
+/// signals.
 pub fn on_own_thread<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
@@ -84,7 +85,8 @@ pub fn on_own_thread<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result
     })
 }
 
-/// Keeps the runtime, and maybe a node, running. Make it and drop it [`on_own_thread`].
+/// A handle that keeps the runtime running, and the embedded node if there is one. Create and drop it inside
+/// [`on_own_thread`].
 pub struct Lease {
     pub runtime: Handle,
     node: Option<PathBuf>,
@@ -115,7 +117,8 @@ impl Lease {
         })
     }
 
-    /// Opens a data directory, or joins the node that has it open. Returns the pass to log in with.
+    /// Opens a data directory, or joins the node that already has it open. Returns the secret to log in with, and the
+    /// dialer that connects to the node.
     pub fn embed(
         &mut self,
         path: &Path,
@@ -167,7 +170,7 @@ impl Lease {
         Ok((open.node.pass().to_owned(), Arc::new(open.node.dialer())))
     }
 
-    /// Another lease of the same things.
+    /// Creates another lease on the same runtime and the same node.
     pub fn duplicate(&self) -> Result<Lease> {
         let mut lease = Lease::new()?;
         if let Some(path) = &self.node {

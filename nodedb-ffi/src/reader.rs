@@ -13,7 +13,7 @@ use serde_json::{Value as Json, json};
 use crate::answer::{Answer, Columns, Until};
 use crate::lock;
 
-/// Dropping it cancels the request.
+/// Reads the answer to one request as text, JSON or Arrow. Dropping it cancels the request.
 pub struct Reader {
     pub answer: Arc<Answer>,
     position: Mutex<Position>,
@@ -32,7 +32,8 @@ struct Position {
     json: CString,
 }
 
-/// No text of the server contains NUL. One of the caller may, when an error repeats it.
+/// Converts text to a C string, removing NUL bytes. The server's texts contain none, but an error message that quotes the
+/// caller's input may.
 pub fn c_string(text: impl Into<String>) -> CString {
     let text = text.into();
     CString::new(text).unwrap_or_else(|error| {
@@ -82,7 +83,7 @@ impl Reader {
         Ok(batch.map(|batch| (batch, self.answer.state().columns.clone())))
     }
 
-    /// As [`Answer::wait`].
+    /// Waits for rows or for the end of the request, like [`Answer::wait`]. Returns false on timeout.
     pub fn wait(&self, until: Until, timeout: Option<std::time::Duration>) -> Result<bool> {
         match until == Until::Rows && lock(&self.position).rest.is_some() {
             true => Ok(true),
@@ -109,12 +110,13 @@ impl Reader {
         Ok(true)
     }
 
-    /// A value of the current row, until the next row is read.
+    /// Returns a value of the current row as text. The pointer is valid until the next row is read.
     pub fn cell(&self, column: usize) -> Option<*const c_char> {
         Some(lock(&self.position).cells.get(column)?.as_ref()?.as_ptr())
     }
 
-    /// The next rows as an array of arrays, until the next call; `None` at the end.
+    /// Returns the next batch of rows as a JSON array of arrays, or `None` at the end. The pointer is valid until the next
+    /// call.
     pub fn next_json(&self, quotes_bigints: bool) -> Result<Option<*const c_char>> {
         let Some((batch, columns)) = self.batch()? else {
             return Ok(None);
@@ -180,7 +182,7 @@ impl Reader {
         Some(self.columns.get_or_init(written).as_ptr())
     }
 
-    /// `None` unless the request has succeeded.
+    /// Returns the command tag, or `None` unless the request has succeeded.
     pub fn command(&self) -> Option<*const c_char> {
         let state = self.answer.state();
         let done = state.outcome.as_ref()?.as_ref().ok()?;
@@ -191,12 +193,12 @@ impl Reader {
         )
     }
 
-    /// `None` unless the request has succeeded.
+    /// Returns the number of rows that were returned or changed, or `None` unless the request has succeeded.
     pub fn row_count(&self) -> Option<u64> {
         Some(self.answer.state().outcome.as_ref()?.as_ref().ok()?.rows)
     }
 
-    /// `None` if there are none, or the request has not ended.
+    /// Returns the request's notices as a JSON array. `None` if there are none, or if the request has not ended.
     pub fn notices_json(&self) -> Option<*const c_char> {
         let state = self.answer.state();
         let all = state.notices.iter().map(|notice| {

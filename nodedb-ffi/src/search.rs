@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 
 use crate::invalid;
 
-/// Fails with 22023. The parser of JSON limits the depth.
+/// Parses a set query from JSON. Fails with 22023 if it is invalid. The JSON parser limits the nesting depth.
 pub fn set_query(text: &str, params: &[Value]) -> Result<SetQuery> {
     let json = serde_json::from_str(text);
     let json = json.map_err(|e| invalid(format!("the search is not valid JSON: {e}")))?;

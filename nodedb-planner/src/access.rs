@@ -46,7 +46,7 @@ pub(crate) use scan::ScanPlan;
 pub use scan::{ScanRequest, plan_scan};
 pub(crate) use source::Sources;
 
-/// The plan of a query, parameters filled in.
+/// Fills in the parameters of a bound query and plans it.
 pub fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
     fill_in(&mut query, given)?;
     joined_query::inline(&mut query.rel);
@@ -62,7 +62,7 @@ pub fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
     Ok(Plan::Relational(Box::new(plan)))
 }
 
-/// The plan of a chain without an order, a limit or a count, which shows these columns.
+/// Plans a [`Chain`] that has no order, limit or count. The plan returns `columns`.
 pub(crate) fn plan_chain(
     chain: &Chain,
     columns: &[(ColumnId, nodedb_expr::catalog::ResultColumn)],
@@ -81,7 +81,7 @@ pub(crate) fn plan_chain(
     plan_query(Query { rel, columns }, given)
 }
 
-/// Fills in the parameters and what else is fixed for one execution, and folds constants.
+/// Substitutes the parameters and the other values that are fixed for one execution, and folds constants.
 pub(crate) fn fill_in(query: &mut Query, given: &Given<'_>) -> Result<()> {
     query.rel.prune();
     if !given.environment.written.is_empty() {
@@ -165,9 +165,9 @@ pub struct Chain {
     pub order: Vec<SortKey>,
     pub limit: Option<u64>,
     pub offset: u64,
-    /// What columns above mean.
+    /// The definitions of the columns that operators above the scan produce, as expressions over the scan's columns.
     pub meaning: Vec<(ColumnId, Expr)>,
-    /// The only thing computed is a count of all rows.
+    /// Set if the chain computes nothing but a count of all rows. It holds the ids of the columns that get the count.
     pub count: Option<Vec<ColumnId>>,
     /// It has a security barrier, so only leakproof conditions may be added.
     has_barrier: bool,
@@ -194,13 +194,13 @@ impl Chain {
         })
     }
 
-    /// A column's value in terms of the scan.
+    /// Returns the expression that computes a column from the scan's columns.
     pub fn column(&self, id: ColumnId, data_type: DataType) -> Expr {
         self.resolve(Expr::column(id, data_type))
     }
 }
 
-/// Reads a chain, if that is what the tree is.
+/// Converts a relational tree to a [`Chain`]. Returns `None` if it is not a chain of operators over one scan.
 pub fn chain_of(rel: &Rel) -> Option<Chain> {
     match rel {
         Rel::Scan(scan) if scan.collection.is_partitioned() => None,
@@ -423,7 +423,8 @@ fn get_plan(
     })))
 }
 
-/// The read by key that a conjunction is, and `shown` over its output columns.
+/// Plans a read by primary key, if `conjuncts` fix the whole key. Returns the read, and the expressions `shown` rewritten
+/// over its output columns.
 pub fn get_of(
     scan: &Scan,
     conjuncts: &[Expr],
@@ -494,7 +495,8 @@ fn output_positions(e: Expr, scan: &Scan, output: &mut Vec<OutputColumn>) -> Opt
 /// Keys of several columns that conditions are multiplied out to, at the most.
 const KEYS_MAX: usize = 4096;
 
-/// The keys that a conjunction names, as bytes, and the conditions that are left.
+/// Extracts the primary keys that `conjuncts` select. Returns the encoded keys and the remaining conditions, or `None` if
+/// the conditions do not fix the whole key.
 #[allow(clippy::type_complexity)]
 pub fn keys_of(
     scan: &Scan,
@@ -540,7 +542,7 @@ pub fn keys_of(
     Ok(Some((keys, conjuncts)))
 }
 
-/// The column under casts that keep every value apart.
+/// Returns the column that an expression refers to, looking through casts that keep distinct values distinct.
 pub(crate) fn bare_column(e: &Expr) -> Option<ColumnId> {
     match e {
         Expr::Column {
@@ -686,7 +688,7 @@ fn check_dimensions(scan: &Scan, call: &Call) -> Result<()> {
     }
 }
 
-/// What a text search asks of its index. Fails with 55000 if the index is invalid.
+/// Builds the call that a text search passes to its index. Fails with 55000 if the index is invalid.
 pub(crate) fn extra_call(extra: &Extra) -> Result<Call> {
     if extra.index.state == nodedb_types::schema::IndexState::Invalid {
         return Err(extra.index.invalid());
@@ -728,8 +730,8 @@ pub(crate) fn extra_rank(scan: &Scan, extra: &Extra) -> Result<Option<IndexRank>
     Ok(rank)
 }
 
-/// An expression as engines are asked about it: a comparison, list, range or function over one
-/// column of the collection and constants.
+/// Converts an expression to the [`Call`] form in which it is offered to indexes. It must be a comparison, list, range or
+/// function over one column of the collection and constants.
 pub(crate) fn call_of(scan: &Scan, e: &Expr) -> Option<Call> {
     let argument = |e: &Expr| match e {
         Expr::Constant(value, _) => Some(Argument::Constant(value.clone())),
@@ -777,7 +779,8 @@ pub(crate) fn call_of(scan: &Scan, e: &Expr) -> Option<Call> {
     (columns == 1).then_some(Call { name, arguments })
 }
 
-/// Merge keys for an order of a scan whose output is `output`.
+/// Returns the sort keys by which the cores' streams are merged for `order`, or `None` if any order will do. Columns that
+/// the keys need are added to `output`.
 pub(crate) fn merge_keys(
     order: &Order,
     output: &mut Vec<OutputColumn>,

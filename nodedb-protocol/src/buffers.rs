@@ -11,24 +11,24 @@ use nodedb_executor::ByteLedger;
 use nodedb_types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use nodedb_types::{Failure, Result, SqlState};
 
-/// A buffer up to this size is not counted, bytes.
+/// The size in bytes up to which a buffer does not count against the memory limit for large buffers.
 pub const UNCOUNTED_BYTES_MAX: usize = 256 << 10;
 
-/// The bytes in large buffers of one node, as one claimant sees them.
+/// A handle to a node's memory budget for large connection buffers. It charges their bytes to one claimant, such as a role.
 pub struct Buffers {
     used: Arc<ByteLedger>,
     claimant: Claimant,
     limit: usize,
 }
 
-/// The share of one buffer; it is released when this is dropped.
+/// The bytes that one buffer has reserved in the memory budget. They are released when this is dropped.
 pub struct Reservation {
     buffers: Arc<Buffers>,
     bytes: usize,
 }
 
 impl Buffers {
-    /// `limit`: in bytes; it is raised to the size of the largest value.
+    /// Creates a budget of `limit` bytes. The limit is raised, if needed, to the maximum size of a value.
     pub fn new(limit: usize) -> Arc<Buffers> {
         Arc::new(Buffers {
             used: Arc::default(),
@@ -37,7 +37,7 @@ impl Buffers {
         })
     }
 
-    /// Returns these buffers with the share of a client that has logged in.
+    /// Returns a handle to the same budget that charges `claimant`, a client that has logged in.
     pub fn of(&self, claimant: Claimant) -> Arc<Buffers> {
         Arc::new(Buffers {
             used: self.used.clone(),
@@ -46,7 +46,8 @@ impl Buffers {
         })
     }
 
-    /// Counts a buffer, unless it is small. Fails with 53200 at the limit; a buffer that is the only one never fails.
+    /// Reserves memory for a buffer. Returns `None` if the buffer is too small to count. Fails with 53200 at the limit,
+    /// unless this is the only large buffer.
     pub fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Option<Reservation>> {
         if bytes <= UNCOUNTED_BYTES_MAX {
             return Ok(None);
@@ -81,7 +82,7 @@ impl Drop for Reservation {
     }
 }
 
-/// The share of a buffer whose size changes.
+/// A resizable reservation in the memory budget, for a buffer whose size changes.
 pub struct Counted {
     buffers: Arc<Buffers>,
     reservation: Option<Reservation>,
@@ -99,8 +100,8 @@ impl Counted {
         }
     }
 
-    /// Counts memory that has no size limit of its own, such as a decoded request. Even as the node's only large buffer,
-    /// it may exceed the limit only up to the size of the largest message.
+    /// Creates a reservation for memory that has no size limit of its own, such as a decoded request. Even as the node's
+    /// only large buffer, it may exceed the budget only up to the maximum size of a message.
     pub fn bounded(buffers: &Arc<Buffers>) -> Counted {
         Counted {
             alone_bytes_max: MESSAGE_BYTES_MAX,
@@ -108,7 +109,8 @@ impl Counted {
         }
     }
 
-    /// Divides the bytes that are not counted among `count` buffers that one connection holds together.
+    /// Divides the size up to which a buffer is not counted by `count`, for a connection that holds `count` buffers at
+    /// once.
     pub fn divide_uncounted(&mut self, count: usize) {
         self.uncounted_bytes_max = UNCOUNTED_BYTES_MAX / count;
     }
@@ -122,7 +124,8 @@ impl Counted {
         Ok(())
     }
 
-    /// Moves the share to `buffer`: it is counted until the last copy of the result is dropped.
+    /// Transfers the reservation to `buffer`. The memory stays reserved until the last clone of the returned `Bytes` is
+    /// dropped.
     pub fn attach(&mut self, buffer: Vec<u8>) -> Bytes {
         struct Owner {
             buffer: Vec<u8>,

@@ -28,10 +28,11 @@ const TEXTS: [u8; 3] = [0x0C, 0x13, 0x16];
 /// The identifier of the common name: 2.5.4.3.
 const COMMON_NAME: [u8; 3] = [0x55, 4, 3];
 
-/// Verifies the certificates of one set of authorities.
+/// Verifies client certificates against one set of certificate authorities.
 pub(super) type Verifier = Arc<dyn ClientCertVerifier>;
 
-/// Makes a verifier. `authorities`: their certificates as PEM. Fails with 22023 when they cannot be used.
+/// Creates a verifier of client certificates. `authorities` holds the CA certificates as PEM. Fails with 22023 if they
+/// cannot be used.
 pub(super) fn verifier(authorities: &[u8], provider: Arc<CryptoProvider>) -> Result<Verifier> {
     let bad = |why: &dyn std::fmt::Display| {
         let message = format!("could not load the client CA certificates: {why}");

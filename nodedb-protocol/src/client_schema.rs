@@ -30,7 +30,7 @@ pub struct Table {
     /// The columns of the primary key, in its order.
     pub key: Vec<String>,
     pub columns: Vec<Column>,
-    /// A view, a materialized view or a topic. The client does not write it.
+    /// Whether the relation is a view, a materialized view or a topic, which the client does not write.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub read_only: bool,
 }
@@ -38,15 +38,16 @@ pub struct Table {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Column {
     pub name: String,
-    /// As SQL prints it, such as `character varying(10)`.
+    /// The column's type as SQL prints it, such as `character varying(10)`.
     #[serde(rename = "type")]
     pub type_name: String,
     pub nullable: bool,
-    /// An insert can leave it out, even if it is not nullable.
+    /// Whether an insert can omit the column, even if it is not nullable.
     pub default: bool,
-    /// It cannot be written.
+    /// Whether the column is generated, so that it cannot be written.
     pub generated: bool,
-    /// For generators: the [spelling](DataType::spelling) of the type that its values have in results. It is not compared.
+    /// The [spelling](DataType::spelling) of the type that the column's values have in results. Only code generators use
+    /// it; the schema check ignores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sent_as: Option<String>,
 }
@@ -199,7 +200,7 @@ impl ClientSchema {
         ClientSchema { tables }
     }
 
-    /// Fails with 22023 for another form, and with 54000 beyond the limits.
+    /// Parses a client schema from JSON text. Fails with 22023 if it is malformed, and with 54000 if it exceeds the limits.
     pub(crate) fn parse(text: &str) -> Result<ClientSchema> {
         if text.len() > BYTES_MAX {
             return Err(too_large());
@@ -207,7 +208,7 @@ impl ClientSchema {
         ClientSchema::validated(serde_json::from_str(text))
     }
 
-    /// As [`ClientSchema::parse`].
+    /// Reads a client schema from a JSON value. Fails like [`ClientSchema::parse`].
     pub(crate) fn from_json(json: serde_json::Value) -> Result<ClientSchema> {
         ClientSchema::validated(serde_json::from_value(json))
     }
@@ -227,7 +228,7 @@ impl ClientSchema {
         Ok(schema)
     }
 
-    /// Fails with 55N02 for the first difference that concerns the client.
+    /// Compares the client's schema with the catalog. Fails with 55N02 at the first difference that affects the client.
     pub(crate) fn check(&self, session: &Session) -> Result<()> {
         let catalog = session.catalog();
         self.tables.iter().try_for_each(|t| t.check(&catalog))

@@ -30,17 +30,17 @@ const ATTEMPTS: u32 = 3;
 /// How long a server that stops waits for the collector.
 const LAST_MAX: Duration = Duration::from_secs(2);
 
-/// Where and what to export.
+/// The settings for exporting spans to an OpenTelemetry collector.
 pub struct Collector {
-    /// Its address, with or without `/v1/traces`.
+    /// The URL of the collector, with or without `/v1/traces`.
     pub endpoint: String,
-    /// Sent with each request.
+    /// The HTTP headers that are sent with each request to the collector.
     pub headers: Vec<(String, String)>,
     /// The share of new traces that is sampled, 0 to 1.
     pub ratio: f64,
 }
 
-/// The running thread. Dropping it sends the last spans.
+/// The handle of the thread that exports spans. Dropping it sends the remaining spans.
 pub struct Exporter {
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -55,7 +55,8 @@ impl Drop for Exporter {
 }
 
 impl Exporter {
-    /// Fails with 22023 for a malformed endpoint. The collector need not be up.
+    /// Starts the thread that exports spans, and returns it with its tracer. Fails with 22023 for a malformed endpoint. The
+    /// collector need not be up.
     pub fn start(
         mut collector: Collector,
         time: Arc<dyn TimeSource>,

@@ -18,8 +18,8 @@ use crate::shared::Listening;
 use crate::stream::Stream;
 use crate::{line, native, pgwire, resp};
 
-/// Serves a client that another node relays. `opening` counts the connection until that node has shown who it is, and
-/// `evicted` ends it before that.
+/// Serves a client that another node relays. `opening` counts the connection against the limits until that node has
+/// authenticated. If `evicted` completes before then, the connection is closed.
 pub async fn serve(
     socket: TcpStream,
     worker: Rc<Worker>,

@@ -31,7 +31,7 @@ const SIGNATURES: [(&[u8], &Algorithm); 6] = [
     (&[0x2A, 0x86, 0x48, 0x86, 0xF7, 0x0D, 1, 1, 13], &SHA512),
 ];
 
-/// TLS of a node. Clones share the certificate.
+/// The TLS configuration of a node. Clones share the certificate.
 #[derive(Clone)]
 pub struct Tls {
     certificate: Arc<Certificate>,
@@ -63,9 +63,9 @@ impl ResolvesServerCert for Certificate {
 }
 
 impl Tls {
-    /// `certificate`: the server's certificate as PEM, followed by those between it and its authority.
-    /// `key`: its private key as PEM. `authorities`: the certificates of those who sign for clients, if clients
-    /// are asked for certificates. Fails with 22023 when they cannot be used.
+    /// Creates a TLS configuration from PEM data. `certificate` is the server's certificate followed by any intermediate
+    /// certificates, and `key` is its private key. `authorities` are the CAs for client certificates; without them, clients
+    /// are not asked for one. Fails with 22023 if any of this cannot be used.
     pub fn new(certificate: &[u8], key: &[u8], authorities: Option<&[u8]>) -> Result<Tls> {
         let provider = Arc::new(provider());
         let current = read(certificate, key, &provider)?;
@@ -87,7 +87,7 @@ impl Tls {
         })
     }
 
-    /// Uses another certificate and other authorities from now on. When it fails, the old ones stay.
+    /// Replaces the certificate and the client CAs for future handshakes. On failure, the old ones stay in use.
     pub fn replace(
         &self,
         certificate: &[u8],
@@ -113,8 +113,8 @@ impl Tls {
         bytes.collect::<Vec<_>>().join(":")
     }
 
-    /// The certificate's hash, by the function with which it is signed but at least SHA-256, as RFC 5929 binds
-    /// logins to it; `None` where that function is not known.
+    /// Returns the certificate's hash for channel binding (RFC 5929). It uses the hash function of the certificate's
+    /// signature, but at least SHA-256. `None` if that function is unknown.
     pub(super) fn certificate_hash(&self) -> Option<Vec<u8>> {
         let current = self.certificate.current();
         let certificate = current.cert.first()?.as_ref();

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::{Catalog, SessionInfo};
 
-/// What a statement is bound against.
+/// The context in which a statement is bound, including the catalog and the session.
 #[derive(Clone)]
 pub struct BindContext<'a> {
     pub catalog: Arc<dyn Catalog>,
     pub session: &'a SessionInfo,
-    /// The text that was parsed, for positions.
+    /// The SQL text that was parsed. It is used to compute error positions.
     pub text: &'a str,
 }

@@ -20,7 +20,7 @@ use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
 use crate::data_dir::{self, Manifest, refuse_url, with_io};
 
-/// Makes backups of a node of this process.
+/// Makes backups of a node that runs in this process.
 pub(crate) struct NodeBackups {
     pub source: Source,
     pub io: IoChoice,
@@ -34,7 +34,7 @@ struct Running {
     _lock: File,
 }
 
-/// What the last backup has copied of a data directory's log.
+/// Reads the WAL positions up to which the last backup has copied a data directory.
 pub(crate) fn mark(data_dir: &Path) -> Result<Ends> {
     with_io(IoChoice::Threads, async |io| mark::read(io, data_dir).await)
 }
@@ -121,14 +121,15 @@ fn open_target(target: &Path, data_dir: &Path) -> Result<(PathBuf, File)> {
     }
 }
 
-/// What a backup is to be restored to.
+/// The point in time to which a backup is restored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moment {
-    /// The last commit in it.
+    /// The last commit in the backup.
     Newest,
     /// Everything up to this commit.
     Commit(CommitTs),
-    /// Everything up to the end of this microsecond since 1970, or of the millisecond if it is a whole one.
+    /// Everything up to the end of this microsecond since 1970. If the value is a whole millisecond, that entire
+    /// millisecond is included.
     Time(i64),
 }
 
@@ -161,8 +162,8 @@ impl Moment {
     }
 }
 
-/// Makes a data directory of a backup, in a folder that is new or empty. Gives the last commit that
-/// counts in it. Its jobs are held until `RESUME JOBS`.
+/// Restores a backup into a new or empty data directory, and returns the last commit that was restored. Background jobs in
+/// the restored copy are held until `RESUME JOBS`.
 pub fn restore(backup: &Path, data_dir: &Path, to: Moment) -> Result<CommitTs> {
     refuse_url(backup)?;
     refuse_url(data_dir)?;
@@ -199,7 +200,7 @@ pub fn restore(backup: &Path, data_dir: &Path, to: Moment) -> Result<CommitTs> {
     })
 }
 
-/// Reads every byte of a backup or of a stopped data directory.
+/// Verifies a backup or a stopped data directory by reading every byte.
 pub fn check(dir: &Path) -> Result<Findings> {
     refuse_url(dir)?;
     if !dir.join("manifest").exists() {

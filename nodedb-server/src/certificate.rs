@@ -29,7 +29,7 @@ pub(crate) struct Certificate {
 struct Files {
     certificate: PathBuf,
     key: PathBuf,
-    /// Those who sign certificates of clients.
+    /// The file with the certificate authorities that sign client certificates.
     authorities: Option<PathBuf>,
 }
 
@@ -52,8 +52,8 @@ impl Files {
 }
 
 impl Certificate {
-    /// Reads the certificate that the settings name, or the one of the data directory, which is made if
-    /// it is missing. `None` when the node has no TLS.
+    /// Loads the configured TLS certificate, or else the one in the data directory, which is created if it is missing.
+    /// Returns `None` if the node has no TLS.
     pub(crate) fn open(config: &Config, data_dir: &Path) -> Result<Option<Certificate>> {
         if !config.has_tls {
             return Ok(None);

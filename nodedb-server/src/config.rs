@@ -43,32 +43,33 @@ pub enum IoSetting {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Config {
     pub data_dir: PathBuf,
-    /// Only for a new data directory, or equal to what it has.
+    /// The number of shards for a new data directory. For an existing directory, it must match the stored number.
     pub shards: Option<u16>,
     pub listen: IpAddr,
     pub pg_port: u16,
     pub http_port: u16,
     pub native_port: u16,
-    /// `None`: no clients of Redis.
+    /// The port for Redis clients (RESP). `None` disables the listener.
     pub resp_port: Option<u16>,
-    /// For points in line protocol over TCP; `None` for none.
+    /// The TCP port for points in line protocol. `None` disables the listener.
     pub points_port: Option<u16>,
     /// Clients may encrypt their connections. Off for a node that only its own process connects to.
     pub has_tls: bool,
-    /// PEM files with the certificate and its key: both, or neither for one that the server makes.
+    /// The PEM file with the TLS certificate. Set it together with `tls_key`, or set neither to let the server generate a
+    /// certificate.
     pub tls_cert: Option<PathBuf>,
     pub tls_key: Option<PathBuf>,
-    /// Whose certificates name the users that clients connect as.
+    /// The PEM file with the certificate authorities whose client certificates identify users.
     pub tls_client_ca: Option<PathBuf>,
     pub cores: Option<u16>,
     pub io: IoSetting,
-    /// Bytes for statements (a quarter), and for rows, keys and indexes in memory.
+    /// The node's memory limit in bytes. A quarter is for statements, and the rest for rows, keys and indexes in memory.
     pub memory: Option<u64>,
-    /// Bytes that all temporary files of statements may take; 0 for none.
+    /// The total size limit of statements' temporary files, in bytes. 0 forbids temporary files.
     pub temp_file_limit: Option<u64>,
-    /// Bytes of a core's log after which its shards are checkpointed.
+    /// The number of bytes that a core writes to its WAL before its shards are checkpointed.
     pub checkpoint_log: Option<u64>,
-    /// How long replies over HTTP are kept for requests that come again.
+    /// How long HTTP replies are kept to answer retries with the same `Idempotency-Key`.
     pub reply_retention: Duration,
     pub consumers: ConsumerConfig,
     pub cluster: ClusterSettings,
@@ -76,14 +77,14 @@ pub struct Config {
     pub http_allow_origin: nodedb_protocol::http::Origins,
     /// A file with the superuser's password.
     pub superuser_password: Option<PathBuf>,
-    /// Bytes of log that are kept for the next backup.
+    /// The number of WAL bytes that are retained for the next backup.
     pub backup_log: Option<u64>,
-    /// What is logged, and where to.
+    /// The configuration of the server log: what is logged, and where it is written.
     pub log: LogConfig,
-    /// What of statements is logged.
+    /// The settings for logging SQL statements.
     pub logging: Logging,
     pub traces: TraceConfig,
-    /// What was set, in this order.
+    /// The settings that were set explicitly, in the order in which they were applied.
     pub given: Vec<Given>,
     /// `NODEDB_*` variables that were ignored, each with the variable that may have been meant.
     pub ignored: Vec<(String, Option<String>)>,
@@ -104,30 +105,30 @@ pub struct TraceConfig {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Given {
     pub name: &'static str,
-    /// As it was written. That of a secret is `(hidden)`.
+    /// The value as it was written, or `(hidden)` for a secret.
     pub value: String,
-    /// A flag, `the environment`, or the path of a file.
+    /// The source of the value: a flag, `the environment`, or the path of a file.
     pub origin: String,
 }
 
 /// Settings whose values are never shown.
 const SECRETS: &[&str] = &["join_token", "otlp_endpoint"];
 
-/// How the consumers of events run.
+/// The settings for running event consumers.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ConsumerConfig {
-    /// Tasks that run each consumer at the same time.
+    /// The number of concurrent tasks that run each consumer.
     pub runners: u16,
-    /// What webhooks and models may connect to beside public addresses.
+    /// The destinations that webhooks and models may connect to, in addition to public addresses.
     pub outbound_allow: AllowList,
 }
 
 /// How a node takes part in a cluster.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ClusterSettings {
-    /// For the other nodes.
+    /// The port on which this node listens for the other nodes.
     pub port: u16,
-    /// The host, and perhaps the port, at which they reach this node.
+    /// The host, and optionally the port, at which the other nodes reach this node.
     pub advertise: Option<String>,
     /// The address of any node of the cluster. Only an empty data directory uses it.
     pub join: Option<String>,
@@ -567,7 +568,7 @@ fn bad(message: String) -> Failure {
 }
 
 impl Config {
-    /// Sets one setting by its name in files. `origin` says in an error where it came from.
+    /// Sets one setting, named as in the configuration file. `origin` is the source of the value, for error messages.
     pub fn set(&mut self, name: &str, value: &str, origin: &str) -> Result<()> {
         let Some(setting) = SETTINGS.iter().find(|s| s.name == name) else {
             let failure = bad(format!("unknown setting \"{name}\" in {origin}"));
@@ -592,8 +593,8 @@ impl Config {
         Ok(())
     }
 
-    /// Puts the layers together: `file` (TOML), then `environment` (`NODEDB_*` pairs), then
-    /// `flags` (names as in files).
+    /// Builds the configuration from `file` (TOML), then `environment` (`NODEDB_*` pairs), then `flags` (named as in the
+    /// file). Later sources override earlier ones.
     pub fn load(
         file: Option<&Path>,
         environment: impl Iterator<Item = (String, String)>,

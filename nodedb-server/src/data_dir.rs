@@ -18,27 +18,27 @@ use nodedb_data::store::ids::IdSpace;
 use nodedb_types::{Failure, Result, SqlState, limits};
 use serde::{Deserialize, Serialize};
 
-/// The format that this build reads and writes. 3: the manifest has a checksum, and the store packs
-/// what it writes. 4: columns have a form for short words. 5: files have an inventory, tables can be set
-/// aside, and a restored copy is marked.
+/// The data directory format that this build reads and writes. Format 3 added the manifest checksum and packed writes in
+/// the store. Format 4 added a column encoding for short words. Format 5 added the file inventory, tables that are set
+/// aside, and the mark of a restored copy.
 pub const FORMAT: u32 = 5;
 /// The oldest format that this build converts: every collection has row ids of its own.
 const OLDEST: u32 = 2;
 
-/// What a data directory was made as.
+/// The contents of a data directory's `manifest` file: the parameters that the directory was created with.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
     pub format: u32,
     pub shards: u16,
-    /// Row ids of an extent, and extents of a collection: extent e belongs to shard `e mod shards`.
+    /// The number of row ids in one extent. A table has `extents` extents, and extent `e` belongs to shard `e mod shards`.
     pub extent_ids: u32,
     pub extents: u32,
-    /// Names the database in every log, so that a foreign one is never read. Hexadecimal.
+    /// The database id, in hexadecimal. Every log contains it, so that a log of another database is never read.
     pub database: String,
     /// Seed of the hash that spreads keys over shards. Hexadecimal.
     pub seed: String,
-    /// It was made from a backup, so its jobs are held until somebody resumes them.
+    /// Whether the directory was restored from a backup. Its background jobs are then held until they are resumed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restored: bool,
 }
@@ -88,8 +88,8 @@ pub(crate) fn io(what: &str, path: &Path, error: &std::io::Error) -> Failure {
 }
 
 impl DataDir {
-    /// Opens a data directory, or makes one. `shards`: what was asked for, if anything;
-    /// `processors` decides for a new one. `random`: two random words for a new one.
+    /// Opens a data directory, creating it if needed. `shards` is the requested number of shards, if any. For a new
+    /// directory, `processors` determines the default number of shards, and `random` supplies two random words.
     pub fn open(
         path: &Path,
         shards: Option<u16>,
@@ -131,7 +131,7 @@ impl DataDir {
         DataDir::checked(path, manifest, text, shards, lock)
     }
 
-    /// Another descriptor of the file that is locked.
+    /// Duplicates the file descriptor that holds the data directory's lock.
     pub(crate) fn duplicate_lock(&self) -> Result<File> {
         let lock = self._lock.try_clone();
         lock.map_err(|e| io("cannot lock", &self.path, &e))
@@ -174,7 +174,7 @@ impl DataDir {
     }
 }
 
-/// Locks a folder, and closes it to other users.
+/// Locks a directory, and restricts its permissions to the owner.
 pub(crate) fn lock(path: &Path) -> Result<File> {
     let closed = fs::set_permissions(path, fs::Permissions::from_mode(0o700));
     closed.map_err(|e| io("cannot restrict access to", path, &e))?;
@@ -192,8 +192,8 @@ fn make_folder(path: &Path) -> Result<()> {
     sync_parent(path)
 }
 
-/// A folder that is to become a data directory, made if it is missing; gives its lock. Fails with
-/// 55000 for one that holds anything.
+/// Locks an empty directory that will become a data directory, creating it if needed, and returns the lock. Fails with
+/// 55000 if the directory is not empty.
 pub(crate) fn open_empty(path: &Path) -> Result<File> {
     make_folder(path)?;
     refuse_foreign(path)?;
@@ -207,7 +207,8 @@ pub(crate) fn open_empty(path: &Path) -> Result<File> {
     lock(path)
 }
 
-/// A data directory that no server has open; nobody opens it while the lock lives.
+/// Locks a data directory that no server has open, and returns its manifest and the lock. No server can open it while the
+/// lock is held.
 pub(crate) fn open_stopped(path: &Path) -> Result<(Manifest, File)> {
     let lock = take_lock(path)?;
     let file = path.join("manifest");
@@ -225,7 +226,8 @@ pub(crate) fn remove_inventory(data_dir: &Path) -> Result<()> {
     }
 }
 
-/// The shards of a data directory, which a server may have open. `None` if it does not exist yet.
+/// Returns the number of shards of a data directory, even while a server has it open. Returns `None` if the directory does
+/// not exist yet.
 pub fn shards(path: &Path) -> Result<Option<u16>> {
     let file = path.join("manifest");
     match fs::read_to_string(&file) {
@@ -235,7 +237,7 @@ pub fn shards(path: &Path) -> Result<Option<u16>> {
     }
 }
 
-/// The shards of a new data directory, unless they are given.
+/// Returns the default number of shards for a new data directory on a machine with this many processors.
 pub fn default_shards(processors: u16) -> u16 {
     let enough = processors.min(limits::SHARDS_MAX).next_power_of_two();
     enough.max(limits::SHARDS_MIN)
@@ -312,8 +314,8 @@ fn sum_line(lines: &str) -> String {
     format!("crc32c = \"{:08x}\"\n", crc32c::crc32c(lines.as_bytes()))
 }
 
-/// Reads a manifest of this format or of one that is converted; the oldest has no checksum. `path` is for
-/// messages. Fails with 55N01 for another format, with XX001 for a manifest that is damaged.
+/// Parses a manifest in the current format or in a convertible older one; the oldest has no checksum. `path` is only for
+/// messages. Fails with 55N01 for any other format, and with XX001 if the manifest is damaged.
 pub(crate) fn read_manifest(path: &Path, text: &str) -> Result<Manifest> {
     let corrupt = |why: String| {
         Failure::new(
@@ -362,7 +364,7 @@ pub(crate) fn read_manifest(path: &Path, text: &str) -> Result<Manifest> {
     Ok(manifest)
 }
 
-/// Writes a manifest in this format; gives its text.
+/// Writes a manifest in the current format, and returns its text.
 pub(crate) fn write_manifest(dir: &Path, manifest: &Manifest) -> Result<String> {
     let manifest = Manifest {
         format: FORMAT,
@@ -395,7 +397,7 @@ pub(crate) fn sync_parent(path: &Path) -> Result<()> {
 pub(crate) mod convert;
 mod ffi;
 
-/// Does work on files with the calling thread.
+/// Runs asynchronous file I/O to completion on the calling thread.
 pub(crate) fn with_io<T>(
     choice: IoChoice,
     work: impl AsyncFnOnce(&Rc<IoHandle>) -> Result<T>,

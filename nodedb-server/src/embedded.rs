@@ -70,7 +70,7 @@ impl EmbeddedNode {
         Ok(EmbeddedNode { planes, lock, pass })
     }
 
-    /// What a client logs in with, as the superuser and whatever passwords there are.
+    /// Returns the secret with which a client logs in as the superuser, regardless of any passwords.
     pub fn pass(&self) -> &str {
         &self.pass
     }

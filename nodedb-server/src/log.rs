@@ -44,12 +44,12 @@ pub enum LogFormat {
     Json,
 }
 
-/// What is logged, and where to.
+/// The configuration of the server log: what is logged, and where it is written.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogConfig {
     pub level: LevelFilter,
     pub format: LogFormat,
-    /// `None` is standard error.
+    /// The log file. `None` means standard error.
     pub file: Option<PathBuf>,
 }
 
@@ -106,8 +106,8 @@ fn cannot(what: &str, error: &io::Error) -> Failure {
     Failure::new(SqlState::IoError, format!("{what}: {error}"))
 }
 
-/// Waits until what was logged before is written, [`FLUSH_MAX`] at most: the reader of the log may
-/// have stopped reading.
+/// Waits until all earlier log lines are written. It waits at most [`FLUSH_MAX`], because the log's reader may have
+/// stalled.
 pub fn flush() {
     let Some(queue) = QUEUE.get() else {
         return;

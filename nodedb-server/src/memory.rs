@@ -10,12 +10,12 @@ use crate::config::Config;
 /// Where it cannot be found out, bytes.
 const UNKNOWN: u64 = 2 << 30;
 
-/// Bytes for statements, and for rows, keys and indexes in memory, together.
+/// Returns the node's total memory limit in bytes, for statements, rows, keys and indexes together.
 pub fn of_node(config: &Config) -> u64 {
     config.memory.unwrap_or_else(|| of_host() / 2)
 }
 
-/// Bytes that the machine, or the process's cgroup, has.
+/// Returns the memory of the machine, or the limit of the process's cgroup, in bytes.
 pub fn of_host() -> u64 {
     let read = |path: &Path| std::fs::read_to_string(path).ok();
     let machine = read(Path::new("/proc/meminfo")).and_then(|text| total(&text));

@@ -20,7 +20,7 @@ use crate::planes::{self, Planes, Setup};
 use crate::sockets::{Addresses, Sockets};
 use crate::time::MachineTime;
 
-/// A node of this process.
+/// A NodeDB node that runs in this process.
 pub struct Node {
     addresses: Addresses,
     own_url: String,
@@ -34,13 +34,14 @@ enum Running {
 }
 
 impl Node {
-    /// Opens the data directory, making it if needed, and serves. Returns when clients are let in. The clients of a
-    /// cluster may still have to wait for a leader then.
+    /// Opens the data directory, creating it if needed, and starts serving. Returns once clients are accepted. In a
+    /// cluster, they may still have to wait for a leader.
     pub fn open(config: &Config) -> Result<Node> {
         Node::open_with(config, None)
     }
 
-    /// The same with what reads files as tables.
+    /// Opens the data directory and starts serving, like [`Node::open`]. `files` provides the reader that lets queries use
+    /// files as tables.
     pub fn open_with(config: &Config, files: Option<Arc<dyn Files>>) -> Result<Node> {
         let mut setup = Setup {
             config: config.clone(),
@@ -94,7 +95,7 @@ impl Node {
         })
     }
 
-    /// By which this process reaches a node that is alone, whatever passwords there are.
+    /// Returns the URL with which this process can connect to its standalone node, regardless of any passwords.
     pub fn own_url(&self) -> &str {
         &self.own_url
     }
@@ -103,7 +104,8 @@ impl Node {
         self.addresses
     }
 
-    /// For a node of a cluster: its number, and where the other nodes reach it.
+    /// Returns the node's id and the address at which the other nodes reach it. Returns `None` if the node is not in a
+    /// cluster.
     pub fn membership(&self) -> Option<(u64, &str)> {
         match &self.running {
             Some(Running::Member(member)) => Some((member.id, &member.address)),
@@ -111,8 +113,8 @@ impl Node {
         }
     }
 
-    /// Ends when a node of a cluster has stopped by itself, for example because it was removed. [`Node::stop`] then says
-    /// why.
+    /// Completes when a cluster node has stopped by itself, for example because it was removed. [`Node::stop`] then returns
+    /// the reason.
     pub async fn has_ended(&self) {
         match &self.running {
             Some(Running::Member(member)) => member.has_ended().await,
@@ -128,7 +130,8 @@ impl Node {
         }
     }
 
-    /// Ends sessions, lets cores finish what they have begun, and gives the lock back. A leader hands the lead over.
+    /// Stops the node: ends the sessions, lets the cores finish their work, and releases the data directory's lock. A
+    /// leader hands over its leadership.
     pub fn stop(mut self) -> Result<()> {
         self.running.take().map_or(Ok(()), Running::stop)
     }

@@ -49,7 +49,8 @@ const SPIN_NS: u64 = 5_000;
 /// Pause between two looks at the tenure while the server waits for a worker.
 const TENURE_POLL: Duration = Duration::from_millis(20);
 
-/// What stays the same when a node of a cluster opens its planes again.
+/// The configuration and shared services used to open a node's planes. A cluster node reuses them each time it reopens its
+/// planes.
 pub(crate) struct Setup {
     pub config: Config,
     pub files: Option<Arc<dyn Files>>,
@@ -63,9 +64,9 @@ pub(crate) struct Planes {
     pub node: Arc<nodedb_control::node::Node>,
     pub pool: Pool,
     pub layout: Layout,
-    /// What a backup or a snapshot copies.
+    /// The database files that a backup or a cluster snapshot copies.
     pub source: Source,
-    /// On a node of a cluster: for the Raft thread, and what the cores share with it.
+    /// The ring ends that the Raft thread uses to communicate with the cores. Only a cluster node has them.
     pub raft_ends: Option<RaftEnds>,
     pub replica: Option<Arc<Replica>>,
     io: IoChoice,
@@ -123,7 +124,7 @@ impl Layout {
 }
 
 impl Planes {
-    /// Returns when the cores have replayed their logs. The catalog is still empty.
+    /// Starts the cores and workers, and returns once the cores have replayed their logs. The catalog is not loaded yet.
     pub fn open(setup: &Setup, data_dir: DataDir) -> Result<Planes> {
         let (config, manifest) = (&setup.config, &data_dir.manifest);
         let layout = Layout::of(config, manifest.shards, processors::count())?;
@@ -200,7 +201,7 @@ impl Planes {
         })
     }
 
-    /// Runs a task on the first worker and waits for it, but not beyond the end of a tenure.
+    /// Runs a task on the first worker and waits for its result. Stops waiting if the node's tenure as leader ends.
     pub fn run<T, F>(&self, task: impl FnOnce(Rc<Worker>) -> F + Send + 'static) -> Result<T>
     where
         T: Send + 'static,
@@ -230,7 +231,7 @@ impl Planes {
             .is_some_and(|replica| replica.is_over())
     }
 
-    /// Starts the event plane and reads the catalog. The cores must take writes.
+    /// Starts the event plane and loads the catalog. The cores must already accept writes.
     pub fn activate(&mut self, config: &Config) -> Result<()> {
         let ends = self.event_ends.take().expect("planes are activated once");
         let (node, source) = (&self.node, &self.source);
@@ -541,7 +542,7 @@ fn scheduler(config: &Config, node: &nodedb_control::node::Node, pool: Pool) -> 
     jobs::scheduler(config, node.clock.time().clone(), spawn)
 }
 
-/// Fails with 28000 when others than this machine could use the node as they like, or listen.
+/// Fails with 28000 if the node would listen on a non-loopback address without TLS or without a superuser password.
 pub(crate) fn check_listen(config: &Config, node: &nodedb_control::node::Node) -> Result<()> {
     if config.listen.is_loopback() {
         return Ok(());

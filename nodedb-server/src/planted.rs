@@ -25,12 +25,12 @@ pub fn of_raft() -> link::Faults {
     }
 }
 
-/// Whether a leader finds no room for the log of a node that catches up.
+/// Whether the test fault `no_room` is active. It makes a leader find no room for the log of a node that is catching up.
 pub fn has_no_room() -> bool {
     is_planted("no_room")
 }
 
-/// A number of processors that replaces the machine's.
+/// Returns a fake processor count if the test fault `eight_processors` is active.
 pub fn processors() -> Option<u16> {
     is_planted("eight_processors").then_some(8)
 }

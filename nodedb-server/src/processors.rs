@@ -10,7 +10,7 @@ use std::thread::available_parallelism;
 
 use nodedb_bridge::schedule;
 
-/// The processors that this process may use.
+/// Returns the number of processors that this process may use.
 pub fn count() -> u16 {
     if let Some(planted) = crate::planted::processors() {
         return planted;
@@ -18,22 +18,22 @@ pub fn count() -> u16 {
     available_parallelism().map_or(1, |n| n.get().min(usize::from(u16::MAX)) as u16)
 }
 
-/// Says so if a machine has more processors than a data directory can use for cores.
+/// Returns a warning if the machine has more processors than the data directory has shards, so that some cannot run a core.
 pub fn unused(processors: u16, shards: u16) -> Option<String> {
     (processors > shards)
         .then(|| format!("only {shards} of {processors} processors run cores, one for each shard"))
 }
 
-/// What to do about [`unused`] processors.
+/// The advice that accompanies the warning about [`unused`] processors.
 pub const UNUSED_ADVICE: &str =
     "The number of shards is fixed. For more cores, load a dump into a new data directory.";
 
-/// One processor for each core of this node, or none at all. Dropping it releases them.
+/// The processors claimed for pinning this node's cores: one per core, or none at all. Dropping it releases the claims.
 #[derive(Default)]
 pub(crate) struct Pinning(Vec<(usize, UnixDatagram)>);
 
 impl Pinning {
-    /// Pinning a processor for each of `cores`, if so many are free.
+    /// Claims one processor for each of `cores` cores. Claims none if too few are free.
     pub fn take(cores: u16) -> Pinning {
         Pinning::among("nodedb-processor", &schedule::processors(), cores)
     }

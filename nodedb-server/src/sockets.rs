@@ -13,13 +13,13 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use crate::config::Config;
 
-/// Where clients reach a node.
+/// The socket addresses at which clients reach a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addresses {
     pub pg: SocketAddr,
     pub http: SocketAddr,
     pub native: SocketAddr,
-    /// `None`: it is off.
+    /// The address of the Redis (RESP) listener. `None` if it is disabled.
     pub resp: Option<SocketAddr>,
     pub points: Option<SocketAddr>,
 }
@@ -37,7 +37,7 @@ impl Addresses {
     }
 }
 
-/// Binds a port. `flag` is the one that sets it.
+/// Binds a listening TCP port. `flag` is the command-line flag that sets the port, for the error hint.
 pub(crate) fn bind(config: &Config, port: u16, flag: &str) -> Result<TcpListener> {
     let address = SocketAddr::new(config.listen, port);
     let socket = TcpListener::bind(address).map_err(|e| {
@@ -100,7 +100,8 @@ impl Sockets {
         })
     }
 
-    /// Lets clients in, until these workers stop. For as long as `self` lives, later clients wait for the next workers.
+    /// Accepts clients until the workers of `pool` stop. The sockets stay bound while `self` lives, so later clients wait
+    /// for the next pool.
     pub fn serve(&self, pool: &Pool, node: &Arc<nodedb_control::node::Node>) -> Result<()> {
         accept(&self.pg, pool, node, pgwire::connection::serve)?;
         accept(&self.native, pool, node, native::serve)?;
@@ -148,7 +149,7 @@ pub(crate) fn cannot(what: &str, error: &std::io::Error) -> Failure {
     Failure::new(SqlState::IoError, format!("{what}: {error}"))
 }
 
-/// An address by which this machine reaches a socket that listens on all.
+/// Replaces a wildcard listen address with the loopback address, so that this machine can connect to it.
 pub(crate) fn near(address: SocketAddr) -> SocketAddr {
     let ip = match address {
         SocketAddr::V4(v4) if v4.ip().is_unspecified() => Ipv4Addr::LOCALHOST.into(),

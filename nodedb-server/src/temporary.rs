@@ -13,8 +13,8 @@ use crate::config::Config;
 /// What is left to each core's log: twice what it takes until a checkpoint.
 const LOG_BYTES_PER_CORE: u64 = 128 << 20;
 
-/// Makes the folder, or deletes what a run that was killed has left in it. `None` when the settings
-/// forbid temporary files.
+/// Creates the folder for temporary files, or clears the files that a killed server left in it. Returns `None` if the
+/// settings forbid temporary files.
 pub(crate) fn files(config: &Config, cores: u16) -> Result<Option<TemporaryFiles>> {
     let directory = config.data_dir.join("spill");
     // An existing folder stays: on a full disk it could not be made again.

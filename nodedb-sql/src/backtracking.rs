@@ -18,7 +18,7 @@ const STEPS_PER_TOKEN: usize = 200;
 
 type Operand = Result<Expr, ParserError>;
 
-/// The state of one parser.
+/// The memoized operands and the remaining step budget that limit one parser's backtracking.
 #[derive(Debug)]
 pub(super) struct Backtracking {
     steps_left: Cell<usize>,
@@ -52,7 +52,8 @@ impl Backtracking {
         }
     }
 
-    /// The operand at the parser's position if it was there before; `None` leaves it to the parser.
+    /// Returns the memoized operand at the parser's position, if the parser has visited that position before. `None` lets
+    /// the parser read the operand itself.
     pub(super) fn operand(&self, parser: &mut Parser) -> Option<Operand> {
         let start = parser.index();
         if self.is_reentered.replace(false) {

@@ -16,7 +16,7 @@ const NATIONAL: [(&str, bool); 5] = [
     ("national char", false),
 ];
 
-/// A type, also as `type ARRAY`.
+/// Parses a type name, including the form `type ARRAY`.
 pub(crate) fn data_type(parser: &mut Parser) -> Result<DataType, ParserError> {
     let element = match parser.choose(&NATIONAL) {
         Some(is_varying) => national(parser, is_varying)?,
@@ -63,7 +63,8 @@ pub(crate) fn cast_call(parser: &mut Parser) -> Result<Expr, ParserError> {
     Ok(cast(CastKind::Cast, operand, to))
 }
 
-/// `::national character` and its like. Other types are left to sqlparser, which need not copy the operand.
+/// Parses a cast such as `::national character`. Returns `None` for other types, which sqlparser handles without copying
+/// the operand.
 pub(crate) fn national_cast(
     parser: &mut Parser,
     operand: &Expr,

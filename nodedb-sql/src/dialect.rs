@@ -52,7 +52,7 @@ pub(crate) struct NodeDialect {
     has_system_time: bool,
 }
 
-/// For the tokenizer.
+/// A shared instance of the dialect, for tokenizing.
 pub(crate) const DIALECT: &NodeDialect = &NodeDialect {
     backtracking: None,
     has_system_time: false,
@@ -60,7 +60,8 @@ pub(crate) const DIALECT: &NodeDialect = &NodeDialect {
 };
 
 impl NodeDialect {
-    /// For one parser over these tokens. `trees`: what the tokens of [`NodeDialect::hole`] stand for.
+    /// Creates the dialect for one parser over `tokens`, with limited backtracking. `trees` are the expressions that the
+    /// [`NodeDialect::hole`] tokens stand for.
     pub(crate) fn limited(tokens: &[TokenWithSpan], trees: Vec<Expr>) -> NodeDialect {
         let backtracking = Some(Box::new(Backtracking::new(tokens.len())));
         NodeDialect {
@@ -72,7 +73,8 @@ impl NodeDialect {
         }
     }
 
-    /// The token of the tree with this index. No text has it: a parameter begins with `$`.
+    /// Returns the placeholder token for the prebuilt expression at `index`. SQL text cannot produce this token, because
+    /// real parameters begin with `$`.
     pub(crate) fn hole(index: usize) -> Token {
         Token::Placeholder(index.to_string())
     }

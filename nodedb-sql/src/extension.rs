@@ -50,7 +50,7 @@ pub fn is_only(factor: &ast::TableFactor) -> bool {
     )
 }
 
-/// Marks a node as the carrier of a clause.
+/// A marker on a syntax node that carries a clause for which sqlparser's tree has no field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tag {
     Symmetric,
@@ -180,7 +180,7 @@ pub fn variadic(argument: &Expr) -> Option<&Expr> {
     }
 }
 
-/// The columns of `USING`, and the alias that they get.
+/// Splits the list of a `JOIN … USING` clause into its columns and its optional alias.
 pub fn using(list: &[ObjectName]) -> (&[ObjectName], Option<&ObjectName>) {
     match list {
         [columns @ .., tag, alias] if Tag::UsingAlias.is_name(tag) => (columns, Some(alias)),
@@ -194,7 +194,7 @@ pub fn is_left_asof(match_condition: &Expr) -> Option<bool> {
     (is_left || Tag::InnerAsOf.is_expr(match_condition)).then_some(is_left)
 }
 
-/// The strength of a row lock, from the strongest.
+/// The strength of a row lock. The variants are ordered from strongest to weakest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockStrength {
     Update,
@@ -239,7 +239,8 @@ impl Exclusion {
         }
     }
 
-    /// The base name of a window with this exclusion.
+    /// Encodes this `EXCLUDE` clause and the optional base window into one token, which takes the place of the base
+    /// window's name.
     pub(crate) fn with_base(self, base: Option<&Ident>) -> Token {
         let base = base.map(lowered).unwrap_or_default();
         Token::make_word(&format!("{}{base}", self.words()), Some(TAG_QUOTE))
@@ -263,18 +264,18 @@ pub fn window_base(window: &WindowSpec) -> (Option<Ident>, Option<Exclusion>) {
     found.unwrap_or((name.cloned(), None))
 }
 
-/// The `window_name` of a window that keeps its `EXCLUDE` clause and extends no other any more.
+/// Returns a `window_name` that keeps the window's `EXCLUDE` clause but drops its base window.
 pub fn without_base(window: &WindowSpec) -> Option<Ident> {
     let (_, exclusion) = window_base(window);
     exclusion.map(|exclusion| Tag::Exclude(exclusion).ident())
 }
 
-/// Which value an identity column gets when an `INSERT` gives one.
+/// The `OVERRIDING` clause of an `INSERT`. It decides whether an identity column takes the given value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Overriding {
-    /// The given one, even in a column that is `GENERATED ALWAYS`.
+    /// `OVERRIDING SYSTEM VALUE`: the given value is used, even in a `GENERATED ALWAYS` column.
     System,
-    /// The sequence's.
+    /// `OVERRIDING USER VALUE`: the given value is ignored, and the sequence supplies one.
     User,
 }
 
@@ -302,10 +303,11 @@ pub fn insert_columns(list: &[ObjectName]) -> (&[ObjectName], Option<Overriding>
     found.unwrap_or((list, None))
 }
 
-/// What stands between `ON CONFLICT` and `DO`.
+/// The conflict target: the text between `ON CONFLICT` and `DO`.
 pub enum Arbiter<'a> {
     Columns(&'a [Ident]),
-    /// The elements of an index, and a condition that implies the index's.
+    /// The columns or expressions of an index, and an optional `WHERE` condition that implies the predicate of a partial
+    /// index.
     Index(Vec<&'a Expr>, Option<&'a Expr>),
     Constraint(&'a ObjectName),
 }
@@ -356,7 +358,7 @@ pub(crate) fn subscript(position: Expr) -> ObjectNamePart {
     })
 }
 
-/// The subscript that a part of an assignment's target is, unless that is a constant.
+/// Returns the subscript expression if this part of an assignment target is a non-constant array subscript.
 pub fn subscript_of(part: &ObjectNamePart) -> Option<&Expr> {
     match part {
         ObjectNamePart::Function(node) if Tag::Subscript.is(&node.name) => match &node.args[..] {
@@ -377,7 +379,7 @@ pub(crate) fn slice(bounds: [Option<Expr>; 2]) -> ObjectNamePart {
     })
 }
 
-/// The bounds of the slice that a part of an assignment's target is. Either may be left out.
+/// Returns the lower and upper bound if this part of an assignment target is an array slice. Either bound may be omitted.
 pub fn slice_of(part: &ObjectNamePart) -> Option<[Option<&Expr>; 2]> {
     let bounds: &[FunctionArg; 2] = match part {
         ObjectNamePart::Function(node) if Tag::Subscript.is(&node.name) => {

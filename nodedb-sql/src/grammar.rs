@@ -7,11 +7,11 @@ use sqlparser::ast::{Expr, Ident, ObjectName};
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
 
-/// Why a statement has no tree.
+/// The reason why a statement could not be parsed.
 pub enum ParseError {
-    /// It is no valid SQL.
+    /// The statement is not valid SQL.
     Grammar(ParserError),
-    /// It is valid and not supported, or it contradicts itself.
+    /// The statement is valid SQL, but it is unsupported or contradicts itself.
     Refused(Failure),
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn unsupported<T>(what: impl Into<String>) -> ParseResult<T> {
     Err(Failure::unsupported(what.into()).into())
 }
 
-/// Fails with 42601 and a message of its own.
+/// Fails with the syntax error 42601 and the given message.
 pub(crate) fn invalid<T>(message: impl Into<String>) -> ParseResult<T> {
     Err(Failure::new(SqlState::SyntaxError, message.into()).into())
 }
@@ -59,7 +59,7 @@ pub(crate) fn is_any(token: &Token, words: &str) -> bool {
     words.split(' ').any(|word| is(token, word))
 }
 
-/// Steps over the tokens of one statement. There is no white space among them.
+/// The basic parsing operations over the tokens of one statement. The tokens contain no white space.
 pub(crate) trait Grammar: Sized {
     /// The token that comes after `skipped` others.
     fn ahead(&self, skipped: usize) -> &Token;
@@ -102,7 +102,8 @@ pub(crate) trait Grammar: Sized {
         found.map(|(_, value)| *value)
     }
 
-    /// Fails with 0A000 if one of these phrases comes next. `place` ends the message's subject: `" in CREATE TABLE"`.
+    /// Fails with 0A000 if one of `phrases` comes next. `place` is appended to the phrase in the message, as in `" in
+    /// CREATE TABLE"`.
     fn refuse(&self, phrases: &[&str], place: &str) -> ParseResult<()> {
         match phrases.iter().find(|phrase| self.sees(phrase)) {
             Some(phrase) => {
@@ -133,7 +134,8 @@ pub(crate) trait Grammar: Sized {
         Ok((name, self.qualified_name()?))
     }
 
-    /// `[ONLY] name [*]`, and whether it has `ONLY`. After some words, that has become [`ONLY`].
+    /// Parses `[ONLY] name [*]`, and returns the name and whether `ONLY` was given. Also accepts the marker [`ONLY`], which
+    /// the token rewrite substitutes after some keywords.
     fn table_name(&mut self) -> ParseResult<(ObjectName, bool)> {
         let is_only = self.eat("only");
         let name = self.qualified_name()?;
@@ -162,7 +164,7 @@ pub(crate) trait Grammar: Sized {
         Some(number)
     }
 
-    /// `CASCADE`, `RESTRICT` or nothing; true for the first.
+    /// Parses an optional `CASCADE` or `RESTRICT`. Returns true for `CASCADE`.
     fn cascade(&mut self) -> bool {
         self.choose(&[("cascade", true), ("restrict", false)]) == Some(true)
     }
@@ -202,7 +204,7 @@ pub(crate) trait Grammar: Sized {
         }
     }
 
-    /// A clause that begins with `phrase`, if that comes next.
+    /// If `phrase` comes next, consumes it and parses the rest with `clause`. Otherwise returns `None`.
     fn after<T>(
         &mut self,
         phrase: &str,
@@ -237,5 +239,5 @@ impl Grammar for Parser<'_> {
     }
 }
 
-/// The words that stand behind the name of a table in place of `ONLY`.
+/// The marker that the token rewrite puts after a table name to represent `ONLY`, which sqlparser cannot parse.
 pub(crate) const ONLY: &str = "WITH ORDINALITY";

@@ -12,7 +12,7 @@ pub fn lowered(ident: &Ident) -> String {
     name
 }
 
-/// The same for a field of a document, whose name can have any length.
+/// Returns the name of a document field, in lower case unless it is quoted. Unlike other names, it is not truncated.
 pub fn field(ident: &Ident) -> String {
     match ident.quote_style {
         Some(_) => ident.value.clone(),
@@ -20,7 +20,7 @@ pub fn field(ident: &Ident) -> String {
     }
 }
 
-/// The identifier that means a name. It has quotes only if it needs them.
+/// Builds the identifier for a name, with quotes only if they are needed.
 pub fn ident(name: &str) -> Ident {
     match quoted(name) == name {
         true => Ident::new(name),
@@ -65,7 +65,7 @@ pub fn relation(name: &ObjectName) -> Result<(Option<String>, String)> {
     }
 }
 
-/// A relation as a statement names it.
+/// Converts a relation's name to a quoted, schema-qualified name for a syntax tree.
 pub fn written(name: &RelationName) -> ObjectName {
     let parts = [name.schema(), name].map(|part| Ident::with_quote('"', part));
     ObjectName::from(parts.to_vec())

@@ -34,8 +34,8 @@ enum Kind {
     Other,
 }
 
-/// A number that is the same for statements that differ only in constants, white space, comments and the case of
-/// words. `keeps_constants`: they count too, as for statements other than queries and writes.
+/// Hashes a statement's text, ignoring constants, white space, comments and letter case. With `keeps_constants`, the
+/// constants are hashed too, as is done for statements other than queries and writes.
 pub fn fingerprint(text: &str, keeps_constants: bool) -> u64 {
     let mut hasher = DefaultHasher::new();
     scan(text, |piece, kind, is_constant| {
@@ -52,12 +52,12 @@ pub fn fingerprint(text: &str, keeps_constants: bool) -> u64 {
     hasher.finish()
 }
 
-/// The text with a parameter in the place of each constant. They are numbered after those that it has.
+/// Replaces each constant in a statement's text with a parameter. The new parameters are numbered after the existing ones.
 pub fn without_constants(text: &str) -> String {
     rewritten(text, true)
 }
 
-/// The same without comments, which can hold values too.
+/// Replaces each constant in a statement's text with a parameter, and removes comments, which can also contain values.
 pub fn without_constants_or_comments(text: &str) -> String {
     rewritten(text, false)
 }

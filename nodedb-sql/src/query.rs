@@ -4,7 +4,8 @@ use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{self, Expr};
 use sqlparser::tokenizer::Span;
 
-/// The INSERT, UPDATE, DELETE or MERGE that a query is when it stands behind WITH, or in it.
+/// Returns the `INSERT`, `UPDATE`, `DELETE` or `MERGE` that is the body of this query, if any. A write is wrapped in a
+/// query when it follows a `WITH` clause or is inside one.
 pub fn written_in(query: &ast::Query) -> Option<&ast::Statement> {
     match &*query.body {
         ast::SetExpr::Insert(statement)
@@ -15,7 +16,7 @@ pub fn written_in(query: &ast::Query) -> Option<&ast::Statement> {
     }
 }
 
-/// Whether a query writes: itself, behind its WITH clause, or in it.
+/// Whether a query writes, either in its body or in one of its `WITH` queries.
 pub fn writes(query: &ast::Query) -> bool {
     let tables = query.with.iter().flat_map(|with| &with.cte_tables);
     written_in(query).is_some() || tables.into_iter().any(|t| written_in(&t.query).is_some())

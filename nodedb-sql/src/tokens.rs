@@ -258,7 +258,7 @@ fn moved(at: Location, from: Location) -> Location {
     }
 }
 
-/// Byte offsets of the lines' starts, to turn the tokenizer's locations into offsets.
+/// Converts the tokenizer's line and column locations into byte offsets in the text.
 pub(crate) struct LineStarts<'a> {
     text: &'a str,
     line: u64,
@@ -277,7 +277,8 @@ impl<'a> LineStarts<'a> {
         }
     }
 
-    /// Locations must not go back in lines between calls, which the order of statements gives.
+    /// Returns the byte offset of a location. Its line must not be before that of the previous call. Reading the statements
+    /// in order ensures this.
     pub(crate) fn byte(&mut self, at: Location) -> usize {
         while self.line < at.line {
             match self.text[self.start..].find('\n') {

@@ -33,7 +33,7 @@ const CONSTRUCTS: &[(&str, &str)] = &[
     ("_ * >", "comparing the images of rows"),
 ];
 
-/// The refusal of the first such construct among a statement's tokens.
+/// Returns the 0A000 error for the first known unsupported construct in a statement's tokens, if there is one.
 pub(crate) fn find(tokens: &[TokenWithSpan]) -> Option<Failure> {
     let matches = |token: &Token, wanted: &str| match (token, wanted) {
         (Token::Word(_), "_") | (Token::SingleQuotedString(_), "'") => true,

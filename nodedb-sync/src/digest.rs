@@ -22,17 +22,17 @@ fn hash(seed: u64, text: &str) -> u64 {
     (hash ^ hash >> 31) & NUMBER_MAX
 }
 
-/// The bucket of a [`key_text`]. No digests count as one empty bucket.
+/// Returns the bucket that a [`key_text`] hashes to. Zero buckets (a replica that sent no digests) count as one bucket.
 pub fn bucket(key: &str, buckets: usize) -> usize {
     (hash(0, key) % buckets.max(1) as u64) as usize
 }
 
-/// The number of buckets for a copy of so many rows.
+/// Returns the number of hash buckets for a replica's copy of a table with `rows` rows.
 pub fn buckets_for(rows: usize) -> usize {
     rows.div_ceil(BUCKET_ROWS).min(BUCKETS_MAX)
 }
 
-/// The digests of rows, given by their key texts and hashes.
+/// Returns the digest of each bucket: the sum of the hashes of its rows. Each row is given as its key text and its hash.
 pub fn digests<'a>(rows: impl Iterator<Item = (&'a String, u64)>, buckets: usize) -> Vec<u64> {
     let mut sums = vec![0_u64; buckets];
     for (key, hash) in rows {
@@ -44,7 +44,7 @@ pub fn digests<'a>(rows: impl Iterator<Item = (&'a String, u64)>, buckets: usize
 }
 
 impl Row {
-    /// `values` include the columns of the key.
+    /// Creates a row and computes its hash. `values` must include the key columns.
     pub fn new(key: Object, values: Object, version: u64) -> Row {
         let hash = hash(hash(version, ""), &to_json(&values));
         Row {
@@ -56,7 +56,7 @@ impl Row {
     }
 }
 
-/// The server's record of one copy: the hash of each row, by its key text.
+/// The rows of a subscription that the server has sent to one replica, as a hash for each key text.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Sent {
     hashes: BTreeMap<String, u64>,
@@ -64,7 +64,8 @@ pub struct Sent {
 }
 
 impl Sent {
-    /// Compares a replica's digests with all rows of its subscription.
+    /// Compares a replica's digests with all rows of its subscription. Returns the new [`Sent`] record and the difference
+    /// to send.
     pub fn reconcile(theirs: &[u64], rows: Vec<Row>) -> (Sent, Difference) {
         let (mut sent, buckets) = (Sent::default(), theirs.len().max(1));
         let rows = Vec::from_iter(rows.into_iter().map(|row| {
@@ -87,7 +88,8 @@ impl Sent {
         (sent, difference)
     }
 
-    /// Takes the present rows of the subscription with these keys, or with any key if `keys` is `None`.
+    /// Records the subscription's current `rows`, and returns how they differ from the rows sent before. Only `keys` are
+    /// checked for removed rows, or all keys if it is `None`.
     pub fn update(&mut self, keys: Option<&[Object]>, rows: Vec<Row>) -> Difference {
         let mut present =
             BTreeMap::from_iter(rows.into_iter().map(|row| (key_text(&row.key), row)));
@@ -125,7 +127,7 @@ impl Sent {
         }
     }
 
-    /// An estimate of its memory.
+    /// The estimated memory use of this record, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -13,13 +13,14 @@ const TEXT_BYTES_MAX: usize = 512;
 pub struct Ledger {
     /// The number of the last change that was merged or refused.
     pub applied: u64,
-    /// Kept until the replica confirms them, because the reply may be lost.
+    /// The refusals of the replica's transactions. They are kept until the replica confirms them, because a reply may be
+    /// lost.
     pub refused: Vec<Refusal>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<Held>,
 }
 
-/// The beginning of a transaction, which the server has stored and not applied.
+/// The first parts of a transaction that spans several pushes. The server has stored them but not applied them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Held {
     transaction: u64,
@@ -29,8 +30,8 @@ pub struct Held {
 }
 
 impl Ledger {
-    /// Begins a push, and returns its changes that are not done yet, by transactions. The first may continue the held parts,
-    /// and the last may be unfinished.
+    /// Begins a push, and returns its unprocessed changes, grouped by transaction. The first group may continue the
+    /// transaction that the server holds, and the last may be incomplete.
     pub fn admit<'a>(&mut self, push: &'a PushRequest) -> Vec<&'a [Change]> {
         self.refused
             .retain(|refusal| refusal.number > push.confirmed);
@@ -51,12 +52,13 @@ impl Ledger {
         Vec::from_iter(new.chunk_by(|a, b| a.transaction() == b.transaction()))
     }
 
-    /// The number of stored parts of the next transaction.
+    /// The number of parts that the server has stored of an incomplete transaction, or 0 if there is none.
     pub fn parts(&self) -> u32 {
         self.held.map_or(0, |held| held.parts)
     }
 
-    /// Notes that another part is stored, which ends with this change.
+    /// Records that the server has stored another part of an incomplete transaction. `last` is the last change of that
+    /// part.
     pub fn hold(&mut self, last: &Change) {
         self.held = Some(Held {
             transaction: last.transaction(),

@@ -27,30 +27,33 @@ use serde::Serialize;
 pub use message::*;
 pub use replica::{Edit, Effects, Refused, Replica, Write};
 
-/// Columns by name.
+/// A JSON object that maps column names to values.
 pub type Object = serde_json::Map<String, serde_json::Value>;
 
 /// The largest integer that JavaScript holds exactly.
 pub const NUMBER_MAX: u64 = (1 << 53) - 1;
-/// Changes of one push. A larger transaction is sent in several pushes.
+/// The maximum number of changes in one push. A larger transaction is sent in several pushes.
 pub const PUSH_CHANGES_MAX: usize = 256;
-/// A replica adds no further change to a push of this size.
+/// The size in bytes at which a replica stops adding changes to a push.
 pub const PUSH_BYTES: usize = 1 << 20;
-/// The JSON of one change. A larger one could exceed the limit of a request, and would block all later ones.
+/// The maximum size of one change as JSON, in bytes. A larger change could exceed the request limit and block all later
+/// changes.
 pub const CHANGE_BYTES_MAX: usize = 8 << 20;
-/// The JSON values in one change, for the same reason.
+/// The maximum number of JSON values in one change. A larger change could exceed the request limit and block all later
+/// changes.
 pub const CHANGE_VALUES_MAX: usize = 1 << 17;
-/// Nesting of a JSON value in a message. The parser's limit is 128 for the whole message.
+/// The maximum nesting depth of a JSON value in a message. The parser's limit is 128 for the whole message.
 pub const VALUE_DEPTH_MAX: usize = 100;
-/// Tables of one pull.
+/// The maximum number of tables in one pull.
 pub const PULL_TABLES_MAX: usize = 64;
-/// The longest wait of a pull. Proxies end idle requests after a similar time.
+/// The longest time that a pull waits for changes, in milliseconds. Proxies end idle requests after a similar time.
 pub const PULL_WAIT_MS_MAX: u32 = 60_000;
-/// Digests of one table in a pull.
+/// The maximum number of hash buckets, and so of digests, for one table in a pull.
 pub const BUCKETS_MAX: usize = 4096;
-/// How far the time of a change may be ahead of the server. Such a change wins all conflicts for this long.
+/// How far a change's timestamp may be ahead of the server's clock, in microseconds. A change that far ahead wins all
+/// conflicts for this long.
 pub const CLOCK_AHEAD_US_MAX: u64 = 300_000_000;
-/// The length of a replica's id.
+/// The maximum length of a replica's id, in bytes.
 pub const REPLICA_ID_BYTES_MAX: usize = 64;
 
 /// A failure, with its SQLSTATE.

@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Change, Op};
 
-/// A column, by a number that a rename does not change.
+/// Identifies a column by a number that stays the same when the column is renamed.
 pub type Field = usize;
 
-/// Who wrote a field, and when.
+/// The author and the time of the last write to a field.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Stamp {
     #[serde(rename = "t")]
@@ -24,17 +24,19 @@ pub struct Stamp {
     /// The version that the write gave to the row.
     #[serde(rename = "v")]
     pub version: u64,
-    /// Empty for the server's own writes.
+    /// The id of the replica that made the write. Empty for the server's own writes.
     #[serde(rename = "r", default, skip_serializing_if = "String::is_empty")]
     pub replica: String,
     #[serde(rename = "u")]
     pub role: u32,
-    /// Hashes of the values that were pushed. A trigger or a schema change may have stored others.
+    /// The hash of the value that the replica pushed for each field. The stored value may differ, because of a trigger or a
+    /// schema change.
     #[serde(rename = "h", default, skip_serializing_if = "Vec::is_empty")]
     pub pushed: Vec<(Field, u64)>,
 }
 
-/// What the server knows of the writes of one key. The default stands for a row that is older than sync.
+/// The server's merge metadata for one row: its version and the last write of each field. The default value stands for a
+/// row that was written before sync was enabled.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Stamps {
     #[serde(rename = "v")]
@@ -50,29 +52,29 @@ pub struct Stamps {
     writes: Vec<(Vec<Field>, Stamp)>,
 }
 
-/// What becomes of one field that a change sets.
+/// The result of the merge for one field that a change sets.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// The change has seen the stored value.
+    /// There is no conflict: the writer had seen the stored value, so the new value replaces it.
     Replaces,
-    /// The stored value is of this concurrent write, and loses.
+    /// The change wins a conflict. The stamp is that of the concurrent write whose value is overwritten.
     Wins(Stamp),
     Loses,
 }
 
-/// What the server does for a change.
+/// The action that the server takes for a pushed change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
     Insert,
-    /// With an outcome for each of the fields that it sets.
+    /// Updates the row. Holds the merge outcome for each field that the change sets.
     Update(Vec<Outcome>),
-    /// With the concurrent writes that are lost.
+    /// Deletes the row. Holds the concurrent writes that are lost by the deletion.
     Delete(Vec<(Field, Stamp)>),
     /// The update loses to a deletion.
     Lose,
-    /// The update has no row, and no tombstone says why.
+    /// Refuses an update, because the row does not exist and has no tombstone.
     Refuse,
-    /// The deletion has happened already.
+    /// Does nothing, because the row to delete was already deleted.
     Nothing,
 }
 
@@ -91,7 +93,8 @@ impl Stamps {
             .map(|(_, stamp)| stamp)
     }
 
-    /// Decides on a change of `replica`. `exists`: whether the table has the row. `fields`: those that the change sets.
+    /// Decides how to merge a change that `replica` pushed. `exists` says whether the table has the row. `fields` are the
+    /// fields that the change sets.
     pub fn merge(&self, exists: bool, replica: &str, change: &Change, fields: &[Field]) -> Action {
         let is_concurrent =
             |stamp: &&Stamp| stamp.replica != replica && stamp.version > change.seen.unwrap_or(0);
@@ -134,7 +137,7 @@ impl Stamps {
         (self.created, self.is_deleted, self.writes) = (self.version, false, Vec::new());
     }
 
-    /// Gives [`Stamp::pushed`] to the last write.
+    /// Stores the hashes of the pushed values in [`Stamp::pushed`] of the row's last write.
     pub fn set_pushed(&mut self, hashes: Vec<(Field, u64)>) {
         if let Some((_, stamp)) = self
             .writes
@@ -145,13 +148,14 @@ impl Stamps {
         }
     }
 
-    /// Makes it a tombstone.
+    /// Records that the row was deleted, which turns its stamps into a tombstone.
     pub fn delete(&mut self, now_us: u64) {
         self.advance(now_us);
         (self.is_deleted, self.writes) = (true, Vec::new());
     }
 
-    /// Notes a write. `pushed`: its replica and time, or `None` for a write of the server, which has seen all others.
+    /// Records a write of `fields`. `pushed` is the replica and the time of a pushed change. It is `None` for the server's
+    /// own write, which has seen all earlier writes.
     pub fn write(&mut self, fields: &[Field], pushed: Option<(&str, u64)>, role: u32, now_us: u64) {
         let (replica, time_us) = pushed.unwrap_or_default();
         self.advance(now_us.max(time_us));

@@ -24,27 +24,28 @@ pub enum Op {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Change {
-    /// Ascends within its replica, possibly with gaps.
+    /// The sequence number of the change. Numbers ascend within a replica, possibly with gaps.
     pub number: u64,
-    /// As SQL names it, with or without its schema.
+    /// The table's name as written in SQL, with or without its schema.
     pub table: String,
     /// The columns of the primary key.
     pub key: Object,
     pub op: Op,
     #[serde(default, skip_serializing_if = "Object::is_empty")]
     pub set: Object,
-    /// What an update adds to counters.
+    /// The amount that an update adds to each counter column.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub add: BTreeMap<String, i64>,
-    /// Hybrid time: the replica's clock, or more if it has seen a later write of the row.
+    /// The time of the change in microseconds, from a hybrid clock: the replica's clock, or later if the replica has seen a
+    /// later write of the row.
     pub time_us: u64,
-    /// The server's version of the row that the writer had. `None` if the row came from its own insert.
+    /// The server version of the row that this change is based on. `None` if the row came from the replica's own insert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen: Option<u64>,
-    /// The number of the last change of its transaction, if that is a later one.
+    /// The number of the last change in this change's transaction. `None` if this change is the last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<u64>,
-    /// The replica's trigger that has made it. A server that has this trigger too skips the change.
+    /// The trigger on the replica that made this change. A server that has the same trigger skips the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trigger: Option<Trigger>,
 }
@@ -67,7 +68,8 @@ impl Change {
         self.transaction() == self.number
     }
 
-    /// Fails with 22023 if its parts contradict each other, and with 22008 if its time is too far after `now_us`.
+    /// Validates the change. Fails with 22023 if its fields contradict each other, and with 22008 if its time is too far
+    /// after `now_us`.
     pub fn check(&self, now_us: u64) -> Result<(), Error> {
         let mut names = self.set.keys().chain(self.add.keys());
         if let Some(name) = names.find(|name| self.key.contains_key(*name)) {
@@ -104,13 +106,14 @@ impl Change {
 #[serde(deny_unknown_fields)]
 pub struct PushRequest {
     pub replica: String,
-    /// The replica knows the outcomes up to this number, so the server forgets their refusals.
+    /// The replica knows the outcome of all changes up to this number, so the server can forget their refusals.
     #[serde(default)]
     pub confirmed: u64,
-    /// Values are strings in PostgreSQL's text format, also those of JSON columns.
+    /// Whether all values, including those of JSON columns, are strings in PostgreSQL's text format.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub text: bool,
-    /// The changes continue the transaction that the server holds up to this number: [`PushReply::held`].
+    /// Set if this push continues an incomplete transaction: the number of the last change that the server holds, from
+    /// [`PushReply::held`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<u64>,
     pub changes: Vec<Change>,
@@ -149,10 +152,10 @@ impl PushRequest {
     }
 }
 
-/// Why a transaction has had no effect.
+/// The error with which a pushed transaction was refused. The transaction had no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Refusal {
-    /// Of its last change.
+    /// The number of the last change of the refused transaction.
     pub number: u64,
     /// The SQLSTATE.
     pub code: String,
@@ -184,12 +187,12 @@ pub struct Subscription {
     pub condition: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub params: Vec<Value>,
-    /// `None` for all that the role may read. The key is always included.
+    /// The columns to replicate. `None` means all columns that the role may read. The key is always included.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub columns: Option<Vec<String>>,
 }
 
-/// A [`Subscription`], and what the replica has of it.
+/// One table in a pull request: its [`Subscription`], and digests of the rows that the replica already has.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PullTable {
@@ -200,7 +203,8 @@ pub struct PullTable {
     pub params: Vec<Value>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub columns: Option<Vec<String>>,
-    /// One for each bucket of keys, see [`crate::digest`]. None if it has no rows, or if the request has a position.
+    /// The digest of each bucket of keys, see [`crate::digest`]. Empty if the replica has no rows, or if the request has a
+    /// position.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub digests: Vec<u64>,
 }
@@ -209,16 +213,16 @@ pub struct PullTable {
 #[serde(deny_unknown_fields)]
 pub struct PullRequest {
     pub replica: String,
-    /// The reply repeats it.
+    /// The id of this request, which the reply repeats.
     #[serde(default)]
     pub request: u64,
-    /// That of the last reply. Another number at the server is news.
+    /// The `applied` number of the last reply. If the server's number differs, the server has something new to report.
     #[serde(default)]
     pub applied: u64,
-    /// How long the server waits for news.
+    /// How long the server waits for changes before it replies, in milliseconds.
     #[serde(default)]
     pub wait_ms: u32,
-    /// That of the last reply. It stands for the digests, once.
+    /// The `position` of the last reply. It is sent instead of the digests, and can be used once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<String>,
     /// Asks for values as strings in PostgreSQL's text format.
@@ -228,7 +232,7 @@ pub struct PullRequest {
 }
 
 impl PullRequest {
-    /// Fails with 22023 or 54000 beyond the limits.
+    /// Fails with 22023 or 54000 if the request exceeds a limit.
     pub fn check(&self) -> Result<(), Error> {
         check_replica(&self.replica)?;
         if self.wait_ms > PULL_WAIT_MS_MAX {
@@ -259,7 +263,7 @@ impl PullRequest {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Column {
     pub name: String,
-    /// As SQL writes it.
+    /// The column's type as written in SQL.
     #[serde(rename = "type")]
     pub data_type: String,
 }
@@ -276,14 +280,16 @@ pub struct Schema {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Row {
     pub key: Object,
-    /// With the columns of the key.
+    /// The row's column values, including the key columns.
     pub values: Object,
-    /// Grows with each write, and is at least the time of each. 0 if the row has not been written since sync was enabled.
+    /// The row's version. It grows with each write, and is never below the time of any write. 0 if the row has not been
+    /// written since sync was enabled.
     pub version: u64,
     pub hash: u64,
 }
 
-/// What turns a copy into the present rows. The members are applied in their order.
+/// The changes that bring a replica's copy of a table up to date. `cleared`, `removed` and `rows` are applied in that
+/// order.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Difference {
     pub table: String,
@@ -300,22 +306,23 @@ impl Difference {
     }
 }
 
-/// All of it is from one snapshot of the server.
+/// The server's reply to a pull. All of its contents come from one snapshot.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct PullReply {
     pub request: u64,
-    /// `None` if the server does not know the position of the request. The reply then says nothing else.
+    /// The position to send with the next pull. `None` if the server did not recognise the request's position; the reply
+    /// then carries nothing else.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<String>,
     /// The rows include the replica's changes up to this number, and no later ones.
     pub applied: u64,
     pub refused: Vec<Refusal>,
     pub time_us: u64,
-    /// In the order of the request.
+    /// The difference for each table, in the order of the request.
     pub tables: Vec<Difference>,
 }
 
-/// Fails with 22023 unless it can be the id of a replica.
+/// Fails with 22023 unless `id` is a valid replica id.
 pub fn check_replica(id: &str) -> Result<(), Error> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     match (1..=REPLICA_ID_BYTES_MAX).contains(&id.len()) && id.bytes().all(is_plain) {
@@ -338,17 +345,17 @@ pub fn is_too_deep(value: &Value) -> bool {
     exceeds(value, VALUE_DEPTH_MAX)
 }
 
-/// The only member of an object that stands for a value which a message cannot hold unchanged. It has the value's JSON
-/// as a string.
+/// The only key of a wrapper object, which replaces a value that a message cannot carry unchanged. The key's value is the
+/// original JSON as a string.
 pub const WRAPPED: &str = "$json";
 
-/// The JSON text in a value of the form of [`WRAPPED`].
+/// Returns the JSON text inside a [`WRAPPED`] object, or `None` for any other value.
 pub fn unwrapped(value: &Value) -> Option<&str> {
     let object = value.as_object().filter(|object| object.len() == 1)?;
     object.get(WRAPPED)?.as_str()
 }
 
-/// The number of JSON values in a value that is not too deep.
+/// Counts the JSON values in `value`, including itself. It recurses, so `value` must not be nested too deeply.
 pub(crate) fn size(value: &Value) -> usize {
     1 + match value {
         Value::Array(all) => all.iter().map(size).sum(),
@@ -357,7 +364,8 @@ pub(crate) fn size(value: &Value) -> usize {
     }
 }
 
-/// Like `collect`, which for a B-tree links a sort for each type, and so makes the WebAssembly module larger.
+/// Collects the items with `extend`. `collect` into a B-tree would link a sort for each type, and make the WebAssembly
+/// module larger.
 pub(crate) fn gathered<C: Default + Extend<T>, T>(items: impl IntoIterator<Item = T>) -> C {
     let mut all = C::default();
     all.extend(items);

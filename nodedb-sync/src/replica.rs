@@ -26,7 +26,7 @@ use crate::{
 /// The version of the records.
 const FORMAT: u32 = 1;
 
-/// A write as the application gives it.
+/// A write to one row, in the form in which the application passes it to the replica.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Edit {
@@ -40,26 +40,26 @@ pub struct Edit {
 /// One write of a transaction.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Write {
-    /// Its name on the server.
+    /// The table's name on the server.
     pub table: String,
     pub key: Object,
     pub edit: Edit,
-    /// The local trigger that has made it.
+    /// The local trigger that made this write, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trigger: Option<Trigger>,
 }
 
-/// A change that was taken back, with the refusal of its transaction under its own number.
+/// A change that was rolled back because its transaction was refused. `refusal` carries this change's own number.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Refused {
     pub change: Change,
     pub refusal: Refusal,
 }
 
-/// What the host has to do.
+/// The work that a replica leaves to its host application, such as storing records and refreshing changed rows.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Effects {
-    /// Records to store by their names, in this order. `None` deletes one.
+    /// The records to store, as name and contents, in this order. `None` as contents deletes the record.
     pub records: Vec<(String, Option<String>)>,
     /// The tables and keys of the rows that may look different now.
     pub changed: Vec<(String, Object)>,
@@ -143,7 +143,8 @@ fn add_to(values: &mut Object, name: &str, amount: i64) {
 }
 
 impl Replica {
-    /// `id` must be random, and differ from that of every other replica. Fails with 22023 if it is malformed.
+    /// Creates an empty replica. `id` must be random, and differ from that of every other replica. Fails with 22023 if it
+    /// is malformed.
     pub fn new(id: &str) -> Result<Replica, Error> {
         check_replica(id)?;
         let mut replica = Replica::default();
@@ -201,7 +202,7 @@ impl Replica {
         &self.head.id
     }
 
-    /// All that has happened since the last call.
+    /// Returns and clears the effects that have accumulated since the last call.
     pub fn take_effects(&mut self) -> Effects {
         let changed = std::mem::take(&mut self.changed).into_iter();
         Effects {
@@ -227,7 +228,7 @@ impl Replica {
         self.effects.records.push((format!("t{name}"), text));
     }
 
-    /// Replaces the subscription of its table. Rows that are no longer part of it leave with the next pull.
+    /// Adds or replaces the subscription for a table. The next pull removes the rows that no longer match it.
     pub fn subscribe(&mut self, subscription: Subscription) {
         let name = subscription.table.clone();
         if self
@@ -262,12 +263,13 @@ impl Replica {
         self.tables.values().map(|table| &table.subscription)
     }
 
-    /// `None` before the first pull of the table.
+    /// Returns the schema of a subscribed table. `None` before the table's first pull.
     pub fn schema(&self, table: &str) -> Option<&Schema> {
         self.tables.get(table)?.schema.as_ref()
     }
 
-    /// Tells it the counters of a subscribed table ahead of a pull. Until it knows one, setting it overwrites it.
+    /// Sets a subscribed table's schema ahead of a pull, so that the replica knows the counter columns. Until then, setting
+    /// a counter overwrites its value.
     pub fn set_schema(&mut self, name: &str, schema: Schema) {
         if let Some(table) = self
             .tables
@@ -284,7 +286,7 @@ impl Replica {
             .is_some_and(|schema| schema.counters.iter().any(|name| name == column))
     }
 
-    /// The number of changes that the copy does not include.
+    /// The number of local changes that are not yet part of the rows pulled from the server.
     pub fn pending(&self) -> usize {
         self.pending.len()
     }
@@ -333,7 +335,8 @@ impl Replica {
         row
     }
 
-    /// A row with its pending changes. Until an insert is pulled, the row has only the columns that it has set.
+    /// Returns a row with its pending changes applied. A locally inserted row has only the columns that the insert set,
+    /// until it is pulled from the server.
     pub fn row(&self, table: &str, key: &Object) -> Option<Object> {
         self.view(table, &key_text(key))
     }
@@ -373,11 +376,11 @@ impl Replica {
         self.write_all([(write, now_us)])
     }
 
-    /// Makes the writes of a transaction, each at its time, and returns the number of the last change. All of them have
-    /// their effect or none, here and on the server (W4). An update that sets a counter adds the difference.
+    /// Performs the writes of one transaction, each with its own time, and returns the number of the last change. They are
+    /// atomic, both here and on the server (W4). An update that sets a counter adds the difference.
     ///
-    /// Fails with 42P01 for a table without a subscription, with 23505 for an insert of a key that it has, with P0002 for
-    /// another write of a key that it lacks, with 54000 for a change beyond the limits, and with 22023 for a malformed one.
+    /// Fails with 42P01 for a table without a subscription, 23505 for an insert of an existing key, P0002 for an update or
+    /// delete of a missing key, 54000 for a change beyond the limits, and 22023 for a malformed change.
     pub fn write_all(
         &mut self,
         writes: impl IntoIterator<Item = (Write, u64)>,
@@ -520,7 +523,8 @@ impl Replica {
         Some(change)
     }
 
-    /// The oldest changes that the server has neither acknowledged nor holds; `None` if there is none.
+    /// Builds the next push from the oldest changes that the server has neither acknowledged nor stored. `None` if there
+    /// are no such changes.
     pub fn push_request(&self) -> Option<PushRequest> {
         let from = |number: u64| self.pending.range(number + 1..).map(|(_, change)| change);
         let oldest = from(self.head.acknowledged).next()?;
@@ -563,8 +567,9 @@ impl Replica {
         }
     }
 
-    /// Takes back the unacknowledged changes up to the server's `applied`, unless that is the number of one of them. Another
-    /// copy of this replica has then pushed, so the server would skip these changes whether it has them or not (W4).
+    /// Rolls back the unacknowledged changes below the server's `applied`, if `applied` is not the number of a pending
+    /// change. In that case another copy of this replica has pushed, and the server would skip these changes whether it has
+    /// them or not (W4).
     pub fn refuse_overtaken(&mut self, applied: u64) {
         if applied <= self.head.acknowledged || self.pending.contains_key(&applied) {
             return;
@@ -582,7 +587,7 @@ impl Replica {
         }
     }
 
-    /// Takes the reply to any push, however late.
+    /// Processes the reply to a push. It accepts the reply to any earlier push, however late it arrives.
     pub fn pushed(&mut self, reply: PushReply, now_us: u64) {
         let applied = reply.applied.min(NUMBER_MAX);
         for refusal in &reply.refused {
@@ -603,7 +608,7 @@ impl Replica {
         });
     }
 
-    /// Asks for news of all subscriptions. Replies to earlier pulls are ignored from now on.
+    /// Builds a pull request for all subscriptions. Replies to earlier pulls are ignored from now on.
     pub fn pull_request(&mut self, wait_ms: u32, now_us: u64) -> PullRequest {
         // By the clock, so that it also differs from the requests before a restart.
         self.last_request = now_us.min(NUMBER_MAX / 2).max(self.last_request + 1);
@@ -645,7 +650,8 @@ impl Replica {
         }
     }
 
-    /// Takes the reply to a pull. Returns whether the copy is now that of the reply's snapshot; if not, pull again.
+    /// Processes the reply to a pull. Returns whether the local copy now matches the reply's snapshot; if not, the caller
+    /// must pull again.
     pub fn pulled(&mut self, reply: PullReply, now_us: u64) -> bool {
         let Some(asked) = self.asked.take_if(|asked| asked.request == reply.request) else {
             return false;

@@ -14,7 +14,7 @@ pub fn is_full() -> bool {
     }
 }
 
-/// The value for the current level.
+/// Returns `quick` or `full`, according to the current test level.
 pub fn by_level<T>(quick: T, full: T) -> T {
     if is_full() { full } else { quick }
 }

@@ -10,11 +10,11 @@ use std::fmt;
 use crate::{RoleId, StreamId};
 
 impl RoleId {
-    /// Everybody, as a role that is granted to.
+    /// The pseudo-role `PUBLIC`. A grant to it applies to every role.
     pub const PUBLIC: RoleId = RoleId(0);
 }
 
-/// Something that may be done, as `GRANT` names it.
+/// A privilege that `GRANT` can give.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Privilege {
     Insert,
@@ -32,7 +32,7 @@ pub enum Privilege {
 }
 
 impl Privilege {
-    /// In the order in which PostgreSQL shows them.
+    /// All privileges, in the order in which PostgreSQL shows them.
     pub const ALL: [Privilege; 12] = [
         Privilege::Insert,
         Privilege::Select,
@@ -65,14 +65,14 @@ impl Privilege {
         }
     }
 
-    /// By its word in any case; `TEMP` is short for `TEMPORARY`.
+    /// Looks up a privilege by its SQL keyword, ignoring case. `TEMP` is short for `TEMPORARY`.
     pub fn named(word: &str) -> Option<Privilege> {
         let word = word.to_uppercase();
         let word = if word == "TEMP" { "TEMPORARY" } else { &word };
         Privilege::ALL.into_iter().find(|p| p.word() == word)
     }
 
-    /// In an access control list.
+    /// The letter that stands for this privilege in an access control list.
     pub fn letter(self) -> char {
         match self {
             Privilege::Insert => 'a',
@@ -91,7 +91,7 @@ impl Privilege {
     }
 }
 
-/// A set of them.
+/// A set of privileges.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct Privileges(u16);
 
@@ -107,7 +107,7 @@ impl Privileges {
         self.and(Privileges::of(privilege))
     }
 
-    /// What is in one of the two.
+    /// Returns the union of the two sets.
     #[must_use]
     pub const fn and(self, other: Privileges) -> Privileges {
         Privileges(self.0 | other.0)
@@ -118,7 +118,7 @@ impl Privileges {
         Privileges(self.0 & !other.0)
     }
 
-    /// What is in both.
+    /// Returns the intersection of the two sets.
     #[must_use]
     pub const fn common(self, other: Privileges) -> Privileges {
         Privileges(self.0 & other.0)
@@ -137,7 +137,7 @@ impl Privileges {
         all.filter(move |privilege| self.has(*privilege))
     }
 
-    /// As letters, by which the catalog keeps them.
+    /// Returns one letter per privilege, which is the form that the catalog stores.
     pub fn letters(self) -> String {
         self.iter().map(Privilege::letter).collect()
     }
@@ -158,10 +158,10 @@ impl fmt::Debug for Privileges {
     }
 }
 
-/// What has privileges.
+/// The kinds of object on which privileges can be granted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ObjectKind {
-    /// A view too.
+    /// A table or a view.
     Table,
     Column,
     Sequence,
@@ -175,7 +175,7 @@ pub enum ObjectKind {
 }
 
 impl ObjectKind {
-    /// What there is to grant.
+    /// All privileges that can be granted on this kind of object.
     pub fn all(self) -> Privileges {
         use Privilege as P;
         let list: &[Privilege] = match self {
@@ -200,7 +200,7 @@ impl ObjectKind {
         list.iter().fold(Privileges::NONE, one)
     }
 
-    /// What everybody may do while nothing is granted.
+    /// The privileges that `PUBLIC` has by default on this kind of object.
     pub fn of_public(self) -> Privileges {
         match self {
             ObjectKind::Database => Privileges::of(Privilege::Temporary).with(Privilege::Connect),
@@ -210,11 +210,11 @@ impl ObjectKind {
     }
 }
 
-/// What a grant is for: an object, or a part of it.
+/// The target of a grant: a whole object, or a part of it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Part {
     Whole,
-    /// By its position.
+    /// A column, identified by its position.
     Column(usize),
     /// A change stream of the collection.
     Stream(StreamId),
@@ -226,7 +226,7 @@ pub struct Grant {
     pub to: RoleId,
     pub by: RoleId,
     pub what: Privileges,
-    /// Those of them that may be granted further.
+    /// The granted privileges that the grantee may grant to others (`WITH GRANT OPTION`).
     pub passable: Privileges,
 }
 
@@ -234,7 +234,8 @@ pub struct Grant {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Access {
     pub owner: RoleId,
-    /// For the whole: `None` until something is granted or revoked, then with what the owner may do.
+    /// The grants on the whole object, including the owner's privileges. `None` until the first `GRANT` or `REVOKE`, which
+    /// means the default privileges.
     pub whole: Option<Vec<Grant>>,
     pub parts: Vec<Grant>,
 }
@@ -246,7 +247,7 @@ impl Default for Access {
 }
 
 impl Access {
-    /// Of a new object.
+    /// Creates the access rights of a new object: an owner and no explicit grants.
     pub fn of(owner: RoleId) -> Access {
         Access {
             owner,
@@ -255,12 +256,12 @@ impl Access {
         }
     }
 
-    /// Of the schema `public`: everybody may use what is in it.
+    /// The initial access rights of the schema `public`: every role has `USAGE`.
     pub fn of_public_schema() -> Access {
         Access::open(ObjectKind::Schema, Privilege::Usage)
     }
 
-    /// Of an object of the superuser's with which everybody may do one thing.
+    /// Creates the access rights of an object that the built-in superuser owns, with `privilege` granted to `PUBLIC`.
     pub fn open(kind: ObjectKind, privilege: Privilege) -> Access {
         let mut access = Access::default();
         let mut whole = access.whole(kind);
@@ -294,12 +295,12 @@ impl Access {
         all.into_iter().filter(|g| !g.what.is_empty()).collect()
     }
 
-    /// Whether a role may do everything that only an owner may.
+    /// Whether `who` has the owner's rights on the object, as the owner, a member of the owning role or a superuser.
     pub fn is_owned_by(&self, who: &Authority) -> bool {
         who.is_superuser || who.has_role(self.owner)
     }
 
-    /// What a role may do with the whole object.
+    /// Returns the privileges that `who` has on the whole object.
     pub fn allows(&self, kind: ObjectKind, who: &Authority) -> Privileges {
         if who.is_superuser {
             return kind.all();
@@ -311,7 +312,8 @@ impl Access {
         }
     }
 
-    /// What a role may do with a part, by grants for that alone.
+    /// Returns the privileges that `who` was granted on one part of the object. Grants on the whole object are not
+    /// included.
     pub fn allows_part(&self, part: Part, who: &Authority) -> Privileges {
         let parts = self.parts.iter().filter(|grant| grant.part == part);
         parts.fold(Privileges::NONE, |all, grant| {
@@ -322,7 +324,8 @@ impl Access {
         })
     }
 
-    /// What a role may grant to others, for the whole and so for each part, or for one part.
+    /// Returns the privileges on `part` that `who` may grant to others. A grant option on the whole object counts for each
+    /// part.
     pub fn passable(&self, kind: ObjectKind, part: Part, who: &Authority) -> Privileges {
         if self.is_owned_by(who) {
             return kind.all();
@@ -333,14 +336,14 @@ impl Access {
         own.fold(Privileges::NONE, |all, grant| all.and(grant.passable))
     }
 
-    /// Every role that it names.
+    /// Iterates over the owner and all grantees and grantors.
     pub fn roles(&self) -> impl Iterator<Item = RoleId> {
         let grants = self.whole.iter().flatten().chain(&self.parts);
         let named = grants.flat_map(|grant| [grant.to, grant.by]);
         [self.owner].into_iter().chain(named)
     }
 
-    /// Gives it to another owner, who then has granted what the old one had.
+    /// Changes the owner. The new owner replaces the old one as grantor and grantee in all grants.
     pub fn give_to(&mut self, owner: RoleId) {
         let old = std::mem::replace(&mut self.owner, owner);
         let grants = self.whole.iter_mut().flatten().chain(&mut self.parts);
@@ -363,7 +366,7 @@ fn granted(grants: &[Grant], who: &Authority) -> Privileges {
     own.fold(Privileges::NONE, |all, grant| all.and(grant.what))
 }
 
-/// Makes one grant of those that differ in their privileges only, and drops the empty ones.
+/// Merges the grants that differ only in their privileges, and drops empty grants.
 pub fn merge(grants: &mut Vec<Grant>) {
     let mut merged: Vec<Grant> = Vec::with_capacity(grants.len());
     for grant in grants.drain(..) {
@@ -382,14 +385,14 @@ pub fn merge(grants: &mut Vec<Grant>) {
     *grants = merged;
 }
 
-/// With whose rights something is done.
+/// The rights that a statement runs with: those of a role and of the roles that it belongs to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Authority {
     pub role: RoleId,
     pub is_superuser: bool,
-    /// Row policies do not hold for it.
+    /// Whether row policies are bypassed.
     pub bypasses_policies: bool,
-    /// Tables that an internal statement reads and writes whole: neither their privileges nor their policies apply.
+    /// Tables to which an internal statement has full access. Neither privileges nor row policies are checked for them.
     pub unrestricted_tables: Vec<RelationName>,
     /// Its own, those whose rights it has inherited, and [`RoleId::PUBLIC`]; ascending.
     roles: Vec<RoleId>,
@@ -410,7 +413,8 @@ impl Authority {
         }
     }
 
-    /// The node's own. It resolves the names and types of definitions; no statement runs with it (S2).
+    /// The node's own superuser authority. It is used to resolve the names and types of definitions; no statement runs with
+    /// it (S2).
     pub fn of_node() -> Authority {
         Authority {
             is_superuser: true,
@@ -425,25 +429,25 @@ impl Authority {
     }
 }
 
-/// Which rows of a collection statements see and write.
+/// The row-level security settings and policies of a collection. They decide which rows a statement can read and write.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Policies {
-    /// `ENABLE ROW LEVEL SECURITY`: without a policy that allows it, a row is not there.
+    /// Whether `ENABLE ROW LEVEL SECURITY` is set. A row is then invisible unless a policy allows it.
     pub is_enabled: bool,
-    /// They hold for the collection's owner too.
+    /// Whether the policies also apply to the collection's owner (`FORCE ROW LEVEL SECURITY`).
     pub is_forced: bool,
-    /// In the order of their names.
+    /// The policies, sorted by name.
     pub all: Vec<Policy>,
 }
 
 impl Policies {
-    /// Whether they apply to a role.
+    /// Whether these row policies apply to `who`.
     pub fn hold_for(&self, access: &Access, who: &Authority) -> bool {
         self.is_enabled && !who.bypasses_policies && (self.is_forced || !access.is_owned_by(who))
     }
 }
 
-/// What a policy is about.
+/// The kind of statement that a row policy applies to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PolicyCommand {
     All,
@@ -477,27 +481,30 @@ impl PolicyCommand {
 pub struct Policy {
     pub name: String,
     pub command: PolicyCommand,
-    /// One of these has to allow a row; of the others each.
+    /// Whether the policy is permissive rather than restrictive. A row must pass at least one permissive policy and all
+    /// restrictive ones.
     pub is_permissive: bool,
-    /// [`RoleId::PUBLIC`] for everybody.
+    /// The roles that the policy applies to. [`RoleId::PUBLIC`] means all roles.
     pub roles: Vec<RoleId>,
-    /// Of rows that are there.
+    /// The `USING` condition, which existing rows must satisfy.
     pub using: Option<Condition>,
-    /// Of new rows; `using` where it is not given.
+    /// The `WITH CHECK` condition, which new rows must satisfy. If it is `None`, `using` applies.
     pub check: Option<Condition>,
 }
 
-/// A policy's condition, which means the same for every reader of the table, and whatever columns are added to others.
+/// The condition of a row policy. Its meaning does not depend on the reader, and does not change when columns are added to
+/// other tables.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Condition {
-    /// As SQL. Relations outside `public` have their schema.
+    /// The condition as SQL. Relations outside `public` are qualified with their schema.
     pub text: String,
-    /// What its subqueries read, with the number of columns that each had.
+    /// The relations that the condition's subqueries read, each with the number of columns that it had when the condition
+    /// was defined.
     pub reads: Vec<(RelationName, usize)>,
 }
 
 impl Condition {
-    /// One that reads the row alone.
+    /// Creates a condition that reads only the row itself, and no other relations.
     pub fn of(text: &str) -> Condition {
         Condition {
             text: text.to_owned(),

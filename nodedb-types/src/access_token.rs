@@ -13,21 +13,21 @@ use crate::scram::is_same;
 
 /// The beginning of every token.
 pub const PREFIX: &str = "ndbt_";
-/// The user in an address whose password is a token.
+/// The user name that marks the password in a connection URL as an access token.
 pub const USER: &str = "token";
-/// Random bytes of a token.
+/// The number of random bytes in a token.
 pub const SECRET_BYTES: usize = 32;
 
-/// What the server keeps of a token.
+/// The server's record of an access token. It holds a hash, not the token itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AccessToken {
-    /// No two tokens of a role have the same.
+    /// The token's name, which is unique among the tokens of its role.
     pub name: String,
     /// SHA-256 of the token's text.
     pub hash: [u8; 32],
     /// When it was made, microseconds since 1970.
     pub created: i64,
-    /// From when on it is refused, microseconds since 1970.
+    /// The time at which the token expires, in microseconds since 1970.
     pub valid_until: i64,
 }
 
@@ -38,7 +38,7 @@ impl AccessToken {
     }
 }
 
-/// A new token.
+/// Builds the text of a new token from its role and random bytes.
 pub fn new_text(role: RoleId, secret: [u8; SECRET_BYTES]) -> String {
     let mut text = format!("{PREFIX}{}_", role.0);
     for byte in secret {
@@ -59,7 +59,7 @@ pub fn role_of(text: &str) -> Option<RoleId> {
         .flatten()
 }
 
-/// What the server compares of a token.
+/// Returns the SHA-256 hash of a token's text, which the server stores and compares.
 pub fn hash(text: &str) -> [u8; 32] {
     Sha256::digest(text).into()
 }

@@ -5,14 +5,14 @@ use std::fmt;
 
 use crate::access::{Privilege, Privileges};
 
-/// What one role has granted to another.
+/// One entry of an access control list: the privileges that one role has granted to another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AclItem {
-    /// Empty for everybody.
+    /// The grantee's name. Empty for `PUBLIC`.
     pub to: String,
     pub by: String,
     pub what: Privileges,
-    /// Those of them that may be granted further.
+    /// The granted privileges that the grantee may grant to others (`WITH GRANT OPTION`).
     pub passable: Privileges,
 }
 
@@ -62,8 +62,8 @@ fn read_name(text: &str) -> Option<(String, &str)> {
     }
 }
 
-/// Reads a list with a line for each entry, as `array_to_string(relacl, E'\n')` gives it. `None` for a text that
-/// is none.
+/// Parses an access control list with one entry per line, as `array_to_string(relacl, E'\n')` returns it. `None` if the
+/// text is malformed.
 pub fn read(text: &str) -> Option<Vec<AclItem>> {
     let (mut items, mut rest) = (Vec::new(), text);
     while !rest.is_empty() {

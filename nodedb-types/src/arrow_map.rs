@@ -51,7 +51,7 @@ pub use read::{bytes, text, value_at};
 /// Key of the field metadata that carries a type's spelling.
 pub const TYPE_KEY: &str = "nodedb.type";
 
-/// The Arrow type of an open numeric.
+/// The Arrow type of an open numeric, which is a `numeric` without a fixed precision and scale.
 pub const OPEN_NUMERIC: Arrow = Arrow::LargeBinary;
 const NANOS_PER_MICRO: i64 = 1000;
 
@@ -82,13 +82,15 @@ pub fn arrow_type(data_type: &DataType) -> Arrow {
     }
 }
 
-/// An element of an array of open numerics that is not NULL. XX001 for bytes that are no numeric.
+/// Reads a non-NULL element of an array of open numerics (`numeric` without a fixed precision). Fails with XX001 if its
+/// bytes are malformed.
 #[inline]
 pub fn open_numeric_at(array: &dyn Array, row: usize) -> Result<Numeric> {
     Numeric::from_bytes(array.as_binary::<i64>().value(row))
 }
 
-/// An array of open numerics. `value` is called for each row that is not NULL.
+/// Builds an Arrow array of open numerics (`numeric` without a fixed precision). `value` is called for each row that is not
+/// NULL.
 pub fn open_numerics(
     rows: usize,
     nulls: Option<NullBuffer>,
@@ -111,7 +113,7 @@ fn item() -> Arc<Field> {
     Arc::new(Field::new("item", Arrow::Float32, false))
 }
 
-/// The field of a column; [`data_type_of`] reads its type back.
+/// Creates the Arrow field for a column. [`data_type_of`] recovers the SQL type from it.
 pub fn field(name: &str, data_type: &DataType, nullable: bool) -> Field {
     let field = Field::new(name, arrow_type(data_type), nullable);
     let needs_metadata = matches!(
@@ -136,8 +138,8 @@ pub fn field(name: &str, data_type: &DataType, nullable: bool) -> Field {
     field.with_metadata([(TYPE_KEY.to_owned(), data_type.unrounded().spelling())].into())
 }
 
-/// The type of a field: from its metadata, else the natural one for its Arrow type.
-/// XX000 for Arrow types that no SQL type travels as.
+/// Returns the SQL type of an Arrow field: the type in its metadata, or else the default for its Arrow type. Fails with
+/// XX000 if no SQL type maps to that Arrow type.
 pub fn data_type_of(field: &Field) -> Result<DataType> {
     let spelling = field.metadata().get(TYPE_KEY);
     match spelling.and_then(|spelling| DataType::from_spelling(spelling)) {

@@ -14,10 +14,11 @@ use crate::{Value, text};
 
 pub type Hash = [u8; 32];
 
-/// In place of a hash before that of the first row.
+/// The value that serves as the previous hash for the first row of the audit log.
 pub const BEGINNING: Hash = [0; 32];
 
-/// The hash of a row. `before`: that of the row before; `values`: its columns without the hash.
+/// Returns the hash of an audit log row. `before` is the hash of the previous row. `values` are the row's columns without
+/// its hash.
 pub fn hash(before: &Hash, values: &[Value]) -> Hash {
     let mut sum = Sha256::new();
     sum.update(before);

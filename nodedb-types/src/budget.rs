@@ -28,23 +28,23 @@ const ALLOCATED_BYTES_PER_UNIT: isize = 256;
 /// Memory that a scope may hold without a review.
 const UNREVIEWED_BYTES: usize = 1 << 20;
 
-/// What a scope needs in order to continue.
+/// The work and memory that a scope requests from its [`Governor`] in order to continue.
 #[derive(Clone, Copy, Debug)]
 pub struct Demand {
     /// The scope is an [`attempt`].
     pub is_attempt: bool,
-    /// Work that it is about to do without another review.
+    /// The units of work that the scope is about to do before its next review.
     pub units: usize,
-    /// Memory that it holds or is about to allocate.
+    /// The bytes of memory that the scope holds or is about to allocate.
     pub bytes: usize,
 }
 
 /// Decides whether the scopes of one thread may continue.
 pub trait Governor {
-    /// Returns how many bytes the scope may hold, at least those of the demand. A failure ends the scope.
+    /// Returns how many bytes the scope may hold, which is at least `demand.bytes`. An error ends the scope.
     fn review(&self, demand: Demand) -> Result<usize>;
 
-    /// A scope that was reviewed has ended.
+    /// Called when a scope ends that the governor has reviewed.
     fn release(&self);
 }
 
@@ -97,19 +97,19 @@ pub fn govern(governor: Rc<dyn Governor>) -> Governed {
     Governed(GOVERNOR.replace(Some(governor)))
 }
 
-/// Runs `work` under the thread's limits. Inside another scope it is part of that one.
+/// Runs `work` under the thread's time, memory and cancellation limits. A nested call is part of the enclosing scope.
 pub fn scope<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     run(Mode::Scope, work).unwrap_or_else(|| Err(Failure::internal("a scope was given up")))
 }
 
-/// Runs `work` if it turns out to be short and small; `None` otherwise. The caller then repeats it on a thread
-/// that other sessions do not wait for, so it must have no effects that cannot be repeated.
+/// Runs `work`, but abandons it and returns `None` if it takes too much time or memory. The caller then repeats it on a
+/// thread that other sessions do not wait for, so `work` must be safe to repeat.
 pub fn attempt<T>(work: impl FnOnce() -> Result<T>) -> Option<Result<T>> {
     run(Mode::Attempt, work)
 }
 
-/// Runs work that the current scope can do without, such as folding a constant. It is given up like an [`attempt`], and
-/// the scope goes on. Inside an attempt it is part of that one.
+/// Runs optional work, such as constant folding. Like an [`attempt`], it returns `None` if the work is too expensive, and
+/// the current scope continues. Inside an attempt, the work is part of that attempt.
 pub fn optional<T>(work: impl FnOnce() -> T) -> Option<T> {
     if STATE.with(|state| state.mode.get()) != Mode::Scope {
         return Some(work());
@@ -174,17 +174,17 @@ fn leave() {
     }
 }
 
-/// Counts one iteration of a loop, or one node of a tree.
+/// Charges one unit of work to the current scope: one iteration of a loop, or one node of a tree.
 pub fn tick() {
     spend(1);
 }
 
-/// The items, with a [`tick`] for each.
+/// Wraps an iterator so that it calls [`tick`] for each item.
 pub fn ticking<I: IntoIterator>(items: I) -> impl Iterator<Item = I::Item> {
     items.into_iter().inspect(|_| tick())
 }
 
-/// Counts work that is about to be done.
+/// Charges `units` of upcoming work to the current scope.
 pub fn spend(units: usize) {
     let units = isize::try_from(units).unwrap_or(isize::MAX);
     let is_due = STATE.with(|state| {
@@ -196,7 +196,7 @@ pub fn spend(units: usize) {
     }
 }
 
-/// Counts one pass over `bytes` that is about to be made.
+/// Charges the work of one upcoming pass over `bytes` bytes to the current scope.
 pub fn scan(bytes: usize) {
     spend(1 + bytes / BYTES_PER_UNIT);
 }
@@ -225,7 +225,8 @@ pub fn fail(failure: Failure) {
     }
 }
 
-/// Precedes an effect that can be neither repeated nor undone. An [`attempt`] is given up here, before the effect.
+/// Must be called before a side effect that can be neither repeated nor undone. It abandons a running [`attempt`] before
+/// the effect happens.
 pub fn before_effect() {
     if STATE.with(|state| state.mode.get()) == Mode::Attempt {
         interrupt(None);

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-/// What a comment is about: the object that keeps it, or a part of it.
+/// The target of a comment: the object that stores it, or a part of that object.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Described {
     Object,
-    /// By its position.
+    /// A column, identified by its position.
     Column(usize),
     /// A check constraint or a foreign key.
     Constraint(String),

@@ -18,15 +18,15 @@ pub struct Database {
     pub access: Access,
     pub comment: Option<String>,
     pub allows_connections: bool,
-    /// Sessions of other roles than superusers that it may have at a time.
+    /// The maximum number of concurrent sessions in this database, not counting superusers.
     pub connections_max: Option<u32>,
-    /// Every role that may create databases may copy it.
+    /// Whether the database is a template, which every role that may create databases may copy.
     pub is_template: bool,
     pub settings: StoredSettings,
 }
 
 impl Database {
-    /// One without options.
+    /// Creates a database definition with the default options.
     pub fn new(id: DatabaseId, name: &str, access: Access) -> Database {
         Database {
             id,
@@ -40,7 +40,7 @@ impl Database {
         }
     }
 
-    /// The databases that every node has, as they are until a statement changes them.
+    /// The initial definitions of the databases that every node has.
     pub fn built_in() -> [Database; 4] {
         let plain = |id, name| Database::new(id, name, Access::default());
         [

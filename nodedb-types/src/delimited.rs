@@ -13,26 +13,26 @@ use crate::sqlstate::SqlState;
 /// Bytes that are looked at together: the compiler makes one comparison of them.
 const RUN: usize = 16;
 
-/// How fields are written.
+/// The options of a CSV or `COPY` text format, such as its delimiter, quoting and NULL marker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dialect {
     pub delimiter: u8,
-    /// What stands for NULL where it is not in quotes.
+    /// The text that stands for NULL when it is not quoted.
     pub null: String,
     pub quoting: Quoting,
-    /// A row that is `\.` ends the data; what follows is ignored.
+    /// Whether a row that consists of `\.` ends the data. Anything after it is then ignored.
     pub has_end_mark: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quoting {
-    /// A backslash and a letter stand for one character.
+    /// Special characters are escaped with a backslash.
     Backslash,
-    /// A field in quotes may hold anything; `escape` stands in front of a quote in it.
+    /// CSV quoting. A quoted field may contain any character, and `escape` precedes a quote inside it.
     Csv { quote: u8, escape: u8 },
 }
 
-/// `None` is NULL. A field that stands in the row as it is, is not copied.
+/// The bytes of one field, or `None` for NULL. They are borrowed from the row unless they had to be unescaped.
 pub type Field<'a> = Option<Cow<'a, [u8]>>;
 
 impl Dialect {
@@ -58,8 +58,8 @@ impl Dialect {
         }
     }
 
-    /// Writes a row with its end, so that [`Dialect::fields`] reads the same. `quoted`: fields that get
-    /// quotes whatever they hold, by position.
+    /// Appends a row and its line ending, in a form that [`Dialect::fields`] reads back. `quoted` says, by position, which
+    /// fields are always quoted.
     pub fn write<'a>(
         &self,
         fields: impl Iterator<Item = Option<&'a str>>,
@@ -124,7 +124,7 @@ impl Dialect {
         matches!(self.quoting, Quoting::Csv { .. })
     }
 
-    /// The fields of a row of [`Rows`].
+    /// Splits a row that [`Rows`] returned into its fields.
     pub fn fields<'a>(&self, row: &'a [u8]) -> Vec<Field<'a>> {
         match self.quoting {
             Quoting::Backslash => self.escaped_fields(row),
@@ -258,7 +258,7 @@ enum LineEnd {
     CrLf,
 }
 
-/// Cuts a text that comes in pieces into rows.
+/// An incremental parser that splits delimited text into rows as its chunks arrive.
 #[derive(Debug)]
 pub struct Rows {
     dialect: Dialect,
@@ -303,17 +303,17 @@ impl Rows {
         &self.dialect
     }
 
-    /// Bytes of the row that has not ended yet.
+    /// The number of buffered bytes of the incomplete row.
     pub fn pending_bytes(&self) -> usize {
         self.buffer.len() - self.start
     }
 
-    /// The last line of the row that was given last; the first is 1.
+    /// The line number, counted from 1, on which the most recently returned row ends.
     pub fn line(&self) -> u64 {
         self.lines.1
     }
 
-    /// Adds a piece of the text. Rows are to be taken out before the next one.
+    /// Adds a chunk of the text. The caller should read all complete rows before it adds the next chunk.
     pub fn add(&mut self, piece: &[u8]) {
         if self.has_ended {
             return;
@@ -331,7 +331,8 @@ impl Rows {
         self.row(false)
     }
 
-    /// The row that the end of the text ends, once [`Rows::next_row`] has none; `None` when there is none.
+    /// At the end of the input, returns the final row that has no line ending, if there is one. Call it after
+    /// [`Rows::next_row`] has returned `None`.
     pub fn last_row(&mut self) -> Result<Option<&[u8]>> {
         self.row(true)
     }

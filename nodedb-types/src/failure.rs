@@ -6,11 +6,11 @@ use crate::limits::CONTEXT_BYTES_MAX;
 use crate::name::RelationName;
 use crate::sqlstate::SqlState;
 
-/// Result of everything that a client can be told about.
+/// The result of an operation whose error can be reported to a client.
 pub type Result<T, E = Failure> = std::result::Result<T, E>;
 
-/// An operating error, in PostgreSQL's manner: what happened, the detail, and the fix as hint.
-/// Boxed inside, so that a `Result` stays small.
+/// An error in PostgreSQL's form: a message, a detail, and a hint on how to fix it. The contents are boxed, so that a
+/// `Result` stays small.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Failure(Box<Body>);
 
@@ -32,7 +32,7 @@ struct Body {
     names: Option<Box<Names>>,
 }
 
-/// Names that a routine gives a failure. They need not be those of existing objects.
+/// The schema, table and type names that a routine attaches to an error that it raises. These objects need not exist.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Names {
     pub schema: Option<String>,
@@ -40,7 +40,7 @@ pub struct Names {
     pub data_type: Option<String>,
 }
 
-/// What a constraint violation names.
+/// The table, column and constraint that a constraint violation reports.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Object {
     pub table: Option<RelationName>,
@@ -66,15 +66,15 @@ impl Failure {
         }))
     }
 
-    /// A failure with any SQLSTATE. Clients see that one, but its [`Failure::code`] is [`SqlState::RaiseException`], so
-    /// the server never takes it for a conflict or a fault of its own.
+    /// Creates an error with an arbitrary SQLSTATE, which clients see. Its [`Failure::code`] is
+    /// [`SqlState::RaiseException`], so the server never mistakes it for a conflict or an internal fault.
     pub fn raised(sqlstate: &str, message: impl Into<String>) -> Failure {
         let mut failure = Failure::new(SqlState::RaiseException, message);
         failure.0.raised = Some(sqlstate.into());
         failure
     }
 
-    /// The failure that a client was told of with this SQLSTATE.
+    /// Rebuilds an error from the SQLSTATE and the message that a client received.
     pub fn received(sqlstate: &str, message: impl Into<String>) -> Failure {
         match SqlState::from_code(sqlstate) {
             Some(code) => Failure::new(code, message),
@@ -82,7 +82,7 @@ impl Failure {
         }
     }
 
-    /// Something that is refused until it is supported (Q1).
+    /// Creates the 0A000 error "`what` is not supported" (Q1).
     pub fn unsupported(what: impl fmt::Display) -> Failure {
         Failure::new(
             SqlState::FeatureNotSupported,
@@ -90,7 +90,7 @@ impl Failure {
         )
     }
 
-    /// A broken expectation inside the server that need not stop the process.
+    /// Creates an internal error (XX000), for a broken assumption in the server that need not stop the process.
     pub fn internal(message: impl Into<String>) -> Failure {
         Failure::new(SqlState::Internal, message)
     }
@@ -101,7 +101,7 @@ impl Failure {
         self
     }
 
-    /// The same without the values of rows.
+    /// Removes the error's detail, which can contain row values.
     #[must_use]
     pub fn without_detail(mut self) -> Failure {
         self.0.detail = None;
@@ -114,14 +114,14 @@ impl Failure {
         self
     }
 
-    /// `position`: 1-based, in characters of the statement's text, as PostgreSQL counts.
+    /// Sets the position of the error in the statement's text. As in PostgreSQL, it counts characters from 1.
     #[must_use]
     pub fn at(mut self, position: u32) -> Failure {
         self.0.position = Some(position);
         self
     }
 
-    /// The same without a position, for a statement whose text the client has not sent.
+    /// Removes the error's position, for a statement whose text did not come from the client.
     #[must_use]
     pub fn without_position(mut self) -> Failure {
         self.0.position = None;
@@ -147,21 +147,22 @@ impl Failure {
         self
     }
 
-    /// The statement may succeed when it is simply run again.
+    /// Marks the error as retryable: the statement may succeed if it is run again.
     #[must_use]
     pub fn retryable(mut self) -> Failure {
         self.0.retry = true;
         self
     }
 
-    /// The statement may succeed when it is bound to a newer catalog. Running the same plan again is useless.
+    /// Marks the error as retryable with a new plan. The statement may succeed if it is bound to a newer catalog, but not
+    /// with the same plan.
     #[must_use]
     pub fn for_new_plan(mut self) -> Failure {
         self.0.needs_new_plan = true;
         self.retryable()
     }
 
-    /// The server does not run the statement again by itself.
+    /// Marks the error as not retryable, so the server does not run the statement again by itself.
     #[must_use]
     pub fn without_retry(mut self) -> Failure {
         self.0.retry = false;
@@ -177,7 +178,7 @@ impl Failure {
     pub fn code(&self) -> SqlState {
         self.0.code
     }
-    /// The five characters that clients see.
+    /// The five-character SQLSTATE that clients see.
     pub fn sqlstate(&self) -> &str {
         self.0.raised.as_deref().unwrap_or(self.0.code.code())
     }
@@ -197,7 +198,7 @@ impl Failure {
         self.0.names.as_ref()?.data_type.as_deref()
     }
 
-    /// About how much memory it takes, bytes.
+    /// The approximate memory use of the error, in bytes.
     pub fn bytes(&self) -> usize {
         let Object {
             column, constraint, ..
@@ -224,13 +225,13 @@ impl Failure {
     pub fn retry(&self) -> bool {
         self.0.retry
     }
-    /// See [`Failure::for_new_plan`].
+    /// Whether the statement must be planned again before a retry. See [`Failure::for_new_plan`].
     pub fn needs_new_plan(&self) -> bool {
         self.0.needs_new_plan
     }
 
-    /// Whether the values of rows made a statement fail, not the server or the statement's form:
-    /// such a failure is the same for the same rows, whenever and wherever they are looked at.
+    /// Whether the error was caused by row values (SQLSTATE class 21, 22 or 54), rather than by the server or the
+    /// statement's form. The same rows always cause the same error, whenever and wherever they are evaluated.
     pub fn is_of_values(&self) -> bool {
         let code = self.0.code.code();
         ["21", "22", "54"]

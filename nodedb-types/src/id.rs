@@ -59,15 +59,15 @@ impl CollectionId {
 }
 
 impl DatabaseId {
-    /// `nodedb`, which a client gets unless it names another.
+    /// The database `nodedb`, which a client connects to unless it names another.
     pub const DEFAULT: DatabaseId = DatabaseId(1);
     pub const TEMPLATE1: DatabaseId = DatabaseId(2);
     pub const TEMPLATE0: DatabaseId = DatabaseId(3);
     pub const POSTGRES: DatabaseId = DatabaseId(4);
-    /// The first that a statement creates.
+    /// The lowest id of a database that a user creates.
     pub const CREATED_MIN: u32 = 16_385;
 
-    /// Its OID in `pg_database`. Clients know those of the templates from PostgreSQL.
+    /// The database's OID in `pg_database`. The templates have the same OIDs as in PostgreSQL, because clients know them.
     pub fn oid(self) -> u32 {
         match self {
             DatabaseId::DEFAULT => 16_384,
@@ -80,11 +80,12 @@ impl DatabaseId {
 }
 
 impl NamespaceId {
-    /// Those that a user has created lie below; those of temporary tables behind it.
+    /// The boundary between two ranges of schema ids. User-created schemas have ids below it, and the schemas of temporary
+    /// tables have ids from it upwards.
     pub const MADE_MAX: u32 = 1 << 18;
     /// The schema `public`.
     pub const PUBLIC: NamespaceId = NamespaceId(0);
-    /// The row of the database itself among those of its schemas.
+    /// The id under which the database's own row is stored among the catalog rows of its schemas.
     pub const DATABASE: NamespaceId = NamespaceId(u32::MAX);
 }
 
@@ -112,37 +113,39 @@ impl ActorId {
         crate::RoleId(self.0 & ((1 << Self::ROLE_BITS) - 1))
     }
 
-    /// 0 for the write of a client, and one more for each async trigger after it.
+    /// The number of async triggers that led to the write: 0 for a client's write, and one more for each trigger in the
+    /// chain.
     pub fn depth(self) -> u8 {
         (self.0 >> Self::ROLE_BITS) as u8
     }
 }
 
 impl CommitTs {
-    /// Milliseconds since the Unix epoch at which this timestamp was drawn (at the earliest).
+    /// The earliest time at which this timestamp can have been assigned, in milliseconds since the Unix epoch.
     pub fn unix_ms(self) -> u64 {
         self.0 >> 16
     }
 
-    /// The same in microseconds. The low 16 bits are a fraction of the millisecond.
+    /// The time of this timestamp in microseconds since the Unix epoch. Its low 16 bits count as a fraction of a
+    /// millisecond.
     pub fn unix_us(self) -> i64 {
         (self.unix_ms() * 1000 + (((self.0 & 0xffff) * 1000) >> 16)) as i64
     }
 
-    /// The least timestamp of a microsecond since the Unix epoch. Earlier times give 0.
+    /// Returns the lowest commit timestamp within a given microsecond since the Unix epoch. Times before the epoch give 0.
     pub fn at_unix_us(unix_us: i64) -> CommitTs {
         let us = unix_us.clamp(0, (i64::MAX >> 16) * 1000) as u64;
         CommitTs(((us / 1000) << 16) + ((us % 1000) << 16).div_ceil(1000))
     }
 }
 
-/// Names one row of its collection at a time (I1). Never 0. Another row may get the id later; the
+/// A row id. It identifies one row of its collection at a time, and is never 0 (I1). A later row may reuse the id; the
 /// commit timestamp of the insert tells the two apart.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Surrogate(NonZeroU32);
 
 impl Surrogate {
-    /// None for 0, which names no row.
+    /// Creates a row id. Returns `None` for 0, which is not a valid id.
     pub fn new(raw: u32) -> Option<Surrogate> {
         NonZeroU32::new(raw).map(Surrogate)
     }
@@ -151,7 +154,7 @@ impl Surrogate {
         self.0.get()
     }
 
-    /// The block of 65,536 ids it lies in: one roaring container.
+    /// The number of the block of 65,536 ids that contains this id. A block is one container of a roaring bitmap.
     pub fn block(self) -> u16 {
         (self.get() >> 16) as u16
     }

@@ -4,13 +4,13 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// The schema that names without one mean by default; it is always there.
+/// The default schema for unqualified names. It always exists.
 pub const PUBLIC: &str = "public";
 
 /// How the schemas of sessions' temporary tables begin.
 const TEMPORARY: &str = "pg_temp_";
 
-/// What a session calls its own.
+/// The alias by which a session refers to the schema of its own temporary tables.
 pub const OWN_TEMPORARY: &str = "pg_temp";
 
 /// The schema of names that no relation has.
@@ -19,9 +19,9 @@ const NOWHERE: &str = "";
 /// What stands between schema and name where both are one text. No name has it.
 const SEPARATOR: char = '\0';
 
-/// The name of a table, an index, a sequence or a view, with the schema that it is in.
+/// The schema-qualified name of a table, an index, a sequence or a view.
 ///
-/// As text it is the name alone, which is what messages show.
+/// It is displayed without the schema, which is how messages show it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RelationName {
     /// `None`: [`PUBLIC`].
@@ -41,7 +41,7 @@ impl RelationName {
         self.schema.as_deref().unwrap_or(PUBLIC)
     }
 
-    /// Another one in the same schema.
+    /// Returns the name of another relation in the same schema.
     #[must_use]
     pub fn beside(&self, name: impl Into<String>) -> RelationName {
         RelationName {
@@ -50,12 +50,13 @@ impl RelationName {
         }
     }
 
-    /// Whether it ends with the session that made it.
+    /// Whether the relation is in a temporary schema, and so ends with the session that created it.
     pub fn is_temporary(&self) -> bool {
         self.schema().starts_with(TEMPORARY)
     }
 
-    /// As messages show one that does not exist: with its schema where a statement has named that.
+    /// Formats the name for a "does not exist" message. The schema is included if the statement named one other than
+    /// `public`.
     pub fn wanted(&self) -> String {
         match self.schema() {
             PUBLIC | NOWHERE => self.name.clone(),
@@ -63,8 +64,8 @@ impl RelationName {
         }
     }
 
-    /// Schema and name as one text, as rows of the catalog and the folders of cores have it: the name alone
-    /// in `public`.
+    /// Returns the schema and the name as one string, as catalog rows and the folders of cores store it. For the schema
+    /// `public` it is the name alone.
     pub fn spelling(&self) -> String {
         match &self.schema {
             None => self.name.clone(),
@@ -112,10 +113,10 @@ pub fn temporary_schema(session: u64) -> Arc<str> {
     format!("{TEMPORARY}{session}").into()
 }
 
-/// Schemas in which a name without one is looked up, in this order.
+/// The schemas in which an unqualified name is looked up, in order.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct SearchPath {
-    /// That of the session's temporary tables, which goes first unless `schemas` has `pg_temp`.
+    /// The schema of the session's temporary tables. It is searched first, unless `schemas` lists `pg_temp`.
     pub temporary: Option<Arc<str>>,
     pub schemas: Vec<Arc<str>>,
     /// Names of other sessions' temporary tables are taken as well: they do not come from a user.
@@ -149,19 +150,20 @@ impl SearchPath {
             .sum()
     }
 
-    /// Whether the names come from a stored definition, and not from a user.
+    /// Whether this path resolves names from a stored definition, rather than names from a user's statement.
     pub fn is_of_definitions(&self) -> bool {
         self.is_of_definitions
     }
 
-    /// The same with the schema of a session's temporary tables.
+    /// Sets the schema of the session's temporary tables.
     #[must_use]
     pub fn with_temporary(mut self, temporary: Option<Arc<str>>) -> SearchPath {
         self.temporary = temporary;
         self
     }
 
-    /// The relation that a name means, of those that exist; a name that none has if there is none.
+    /// Resolves a relation name. An unqualified name gets the first schema in which `exists` finds it. If there is none,
+    /// the result is a name that no relation can have.
     pub fn find(
         &self,
         schema: Option<&str>,
@@ -195,7 +197,7 @@ impl SearchPath {
     }
 }
 
-/// The name most like `wanted` for a hint, if one is close enough to be meant.
+/// Returns the name most similar to `wanted`, for a "did you mean" hint. `None` if no name is close enough.
 pub fn similar<'a>(wanted: &str, names: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let limit = (wanted.chars().count() / 3).clamp(1, 3);
     names

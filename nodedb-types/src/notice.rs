@@ -13,7 +13,7 @@ pub enum Level {
 }
 
 impl Level {
-    /// The word that clients see.
+    /// The name of the severity level as clients see it, such as `WARNING`.
     pub fn name(self) -> &'static str {
         match self {
             Level::Debug => "DEBUG",

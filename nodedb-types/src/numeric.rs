@@ -30,7 +30,7 @@ use crate::sqlstate::SqlState;
 
 pub(crate) use digits::Digits;
 
-/// Most digits of a narrow value, before and after the point together.
+/// The maximum number of digits, before and after the point together, of a narrow numeric: one that is held in an `i128`.
 pub const DIGITS_MAX: u8 = 38;
 
 /// NaN in a `Decimal128` array. It is greater than all values of 38 digits, so Arrow compares it as SQL does.
@@ -68,11 +68,11 @@ enum Form<T> {
 #[derive(Clone, Debug)]
 pub struct Numeric(Form<Box<str>>);
 
-/// A [`Numeric`] that borrows its digits. Compared by its form: `1.0` is not `1.00`.
+/// A [`Numeric`] that borrows its digits. It is compared by representation, so `1.0` differs from `1.00`.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct NumericRef<'a>(Form<&'a str>);
 
-/// The 22003 for a value beyond the limits of the type.
+/// Creates the 22003 error for a value beyond the limits of `numeric`.
 pub fn overflow() -> Failure {
     Failure::new(
         SqlState::NumericOutOfRange,
@@ -81,7 +81,7 @@ pub fn overflow() -> Failure {
 }
 
 impl<'a> NumericRef<'a> {
-    /// Reads the stored bytes; XX001 for other bytes.
+    /// Decodes a numeric from its stored bytes. Fails with XX001 if they are malformed.
     #[inline]
     pub fn from_bytes(bytes: &'a [u8]) -> Result<NumericRef<'a>> {
         let malformed = || Failure::new(SqlState::DataCorrupted, "bytes that are no numeric");
@@ -159,7 +159,7 @@ impl Numeric {
         Numeric(Form::Narrow(value as i128, 0))
     }
 
-    /// From an element of a `Decimal128` array, which may be [`DECIMAL_NAN`].
+    /// Converts an element of an Arrow `Decimal128` array, which may be [`DECIMAL_NAN`].
     #[inline]
     pub fn from_decimal128(unscaled: i128, scale: u8) -> Result<Numeric> {
         match unscaled {
@@ -176,12 +176,12 @@ impl Numeric {
         }
     }
 
-    /// As PostgreSQL's cast: 15 significant digits, trailing zeros dropped.
+    /// Converts a double as PostgreSQL's cast does: to 15 significant digits, without trailing zeros.
     pub fn from_f64(value: f64) -> Result<Numeric> {
         Numeric::from_float(value, 15)
     }
 
-    /// As PostgreSQL's cast from `real`: 6 significant digits.
+    /// Converts a `real` as PostgreSQL's cast does: to 6 significant digits.
     pub fn from_f32(value: f32) -> Result<Numeric> {
         Numeric::from_float(f64::from(value), 6)
     }
@@ -190,8 +190,8 @@ impl Numeric {
         Ok(Numeric::parse(&format!("{value:.*e}", digits - 1))?.normalized())
     }
 
-    /// PostgreSQL's input syntax: blanks around, sign, digits with a point, exponent; or NaN or an infinity.
-    /// 22P02 for other text, 22003 for too many digits.
+    /// Parses PostgreSQL's input syntax: a decimal with optional sign, exponent and surrounding spaces, or NaN, or an
+    /// infinity. Fails with 22P02 for other text, and with 22003 for too many digits.
     pub fn parse(text: &str) -> Result<Numeric> {
         let invalid = || {
             let message = format!("invalid input syntax for type numeric: \"{text}\"");
@@ -222,25 +222,25 @@ impl Numeric {
         Digits::new(is_negative, digits(), fraction.len() as i64 - exponent).finish()
     }
 
-    /// Reads the stored bytes; XX001 for other bytes.
+    /// Decodes a numeric from its stored bytes. Fails with XX001 if they are malformed.
     #[inline]
     pub fn from_bytes(bytes: &[u8]) -> Result<Numeric> {
         NumericRef::from_bytes(bytes).map(NumericRef::to_owned)
     }
 
-    /// The stored bytes, which are also those in an Arrow array of open numerics.
+    /// Encodes the value in its stored form. Arrow arrays of numerics without a fixed precision use the same bytes.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.bytes_max());
         self.borrowed().write(&mut bytes);
         bytes
     }
 
-    /// At least the length of the stored bytes.
+    /// An upper bound on the length of the stored form, in bytes.
     pub fn bytes_max(&self) -> usize {
         1 + self.heap_bytes().max(size_of::<i128>())
     }
 
-    /// The memory that it holds besides itself.
+    /// The heap memory that the value owns, in bytes.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
@@ -313,7 +313,7 @@ impl Numeric {
         }
     }
 
-    /// The digits of a finite value; zero for the others.
+    /// Returns the decimal digits of the value. NaN and the infinities give zero.
     pub(crate) fn digits(&self) -> Digits {
         match &self.0 {
             Form::Narrow(unscaled, scale) => {
@@ -327,7 +327,8 @@ impl Numeric {
         }
     }
 
-    /// The value as a `numeric(precision, scale)` holds it: rounded half away from zero. 22003 if it is too large.
+    /// Converts the value to `numeric(precision, scale)`, rounding half away from zero. Fails with 22003 if it is too
+    /// large.
     #[inline]
     pub fn rescale(&self, precision: u16, scale: i16) -> Result<Numeric> {
         let rounded = self.round(scale.into())?;
@@ -347,14 +348,15 @@ impl Numeric {
         }
     }
 
-    /// The element of a `Decimal128(precision, scale)` array. 22003 if it is too large.
+    /// Converts the value to an element of an Arrow `Decimal128(precision, scale)` array. Fails with 22003 if it is too
+    /// large.
     #[inline]
     pub fn to_decimal128(&self, precision: u8, scale: u8) -> Result<i128> {
         let sized = self.rescale(precision.into(), scale.into())?;
         Ok(sized.narrow().map_or(DECIMAL_NAN, |(unscaled, _)| unscaled))
     }
 
-    /// The power of ten of the first digit that is not zero. Zero for zero, and if it is not finite.
+    /// The decimal exponent of the first non-zero digit. Returns 0 for zero, NaN and the infinities.
     pub fn weight(&self) -> i32 {
         match self.0 {
             Form::Narrow(0, _) => 0,
@@ -365,7 +367,7 @@ impl Numeric {
         }
     }
 
-    /// About the decimal logarithm of the absolute value, which is finite and not zero.
+    /// Approximates the base-10 logarithm of the absolute value. The value must be finite and not zero.
     pub fn approximate_log10(&self) -> f64 {
         let all = self.digits();
         let leading = all.digits.iter().take(17).rev();
@@ -382,7 +384,7 @@ impl Numeric {
         }
     }
 
-    /// The nearest double; an infinity or zero if there is none.
+    /// Converts to the nearest double. Overflow gives an infinity, and underflow gives zero.
     pub fn to_f64(&self) -> f64 {
         match self.0 {
             // Both operands are exact doubles, so one division rounds once.
@@ -393,7 +395,7 @@ impl Numeric {
         }
     }
 
-    /// The same value with the smallest scale: no trailing zeros after the point.
+    /// Returns the value with the smallest possible scale, without trailing zeros after the point.
     #[must_use]
     pub fn normalized(&self) -> Numeric {
         match self.0 {

@@ -169,7 +169,7 @@ static RESERVED_HERE: &[&str] = &[
     "unnest",
 ];
 
-/// A name as it has to be written in SQL: in double quotes unless it reads as itself without them.
+/// Formats an identifier for SQL. It is put in double quotes unless it would be read unchanged without them.
 pub fn quoted(s: &str) -> String {
     let plain = s
         .chars()

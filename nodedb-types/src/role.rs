@@ -13,14 +13,14 @@ use crate::{NamespaceId, RoleId};
 impl RoleId {
     /// The superuser that always exists. Clients know the number from PostgreSQL.
     pub const OWNER: RoleId = RoleId(10);
-    /// The first that a statement has made.
+    /// The lowest id of a role that a user creates.
     pub const MADE_MIN: u32 = 16_384;
 }
 
 /// The name of [`RoleId::OWNER`].
 pub const OWNER: &str = "nodedb";
 
-/// Whether a role may do something, as `CREATE ROLE` says it.
+/// A role attribute that `CREATE ROLE` can set, such as `LOGIN` or `SUPERUSER`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Right {
     Superuser,
@@ -43,7 +43,7 @@ impl Right {
         Right::BypassRls,
     ];
 
-    /// Its word in SQL, in lower case. With `no` in front it takes the right away.
+    /// The attribute's SQL keyword, in lower case. With the prefix `no`, the keyword removes the attribute.
     pub fn word(self) -> &'static str {
         match self {
             Right::Superuser => "superuser",
@@ -61,28 +61,29 @@ impl Right {
 pub struct Role {
     pub id: RoleId,
     pub name: Arc<str>,
-    /// Each once.
+    /// The role's attributes, without duplicates.
     pub rights: Vec<Right>,
-    /// Sessions that it may have at a time.
+    /// The maximum number of concurrent sessions of the role.
     pub connections_max: Option<u32>,
-    /// Microseconds since 1970 after which its password, tokens and certificates do not count any more.
+    /// The time at which the role's password, tokens and certificates expire, in microseconds since 1970.
     pub valid_until: Option<i64>,
     pub password: Option<Verifier>,
     /// The roles that it belongs to.
     pub member_of: Vec<Membership>,
-    /// What `ALTER DEFAULT PRIVILEGES` says of objects that it will make.
+    /// The grants that `ALTER DEFAULT PRIVILEGES` defines for objects that the role creates in the future.
     pub defaults: Vec<DefaultGrant>,
-    /// Of `ALTER ROLE … SET`, for one database or for all.
+    /// The settings from `ALTER ROLE … SET`, by database. The key `None` stands for all databases.
     pub settings: BTreeMap<Option<DatabaseId>, StoredSettings>,
     pub tokens: Vec<AccessToken>,
 }
 
-/// That a role belongs to another, whose rights it has if it inherits, or may take with `SET ROLE`.
+/// A role's membership in another role. The member has that role's privileges if it inherits, and can switch to it with
+/// `SET ROLE`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Membership {
     pub of: RoleId,
     pub by: RoleId,
-    /// It may let others in.
+    /// Whether the member may grant the membership to other roles (`WITH ADMIN OPTION`).
     pub is_admin: bool,
 }
 
@@ -90,7 +91,7 @@ pub struct Membership {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DefaultGrant {
     pub database: DatabaseId,
-    /// Only for those in this schema.
+    /// If set, the grant applies only to new objects in this schema.
     pub schema: Option<NamespaceId>,
     pub kind: ObjectKind,
     pub to: RoleId,
@@ -99,7 +100,7 @@ pub struct DefaultGrant {
 }
 
 impl Role {
-    /// Whether its new objects of this kind lack the privileges that everybody gets by default.
+    /// Whether the role's new objects of this kind lack the privileges that `PUBLIC` gets by default.
     pub fn withholds(&self, database: DatabaseId, kind: ObjectKind) -> bool {
         self.defaults_in(database)
             .any(|grant| grant.kind == kind && grant.what.is_empty())
@@ -112,7 +113,7 @@ impl Role {
             .filter(move |grant| grant.database == database)
     }
 
-    /// [`RoleId::OWNER`] as a new database has it.
+    /// The initial definition of the built-in superuser, [`RoleId::OWNER`].
     pub fn owner() -> Role {
         Role {
             id: RoleId::OWNER,

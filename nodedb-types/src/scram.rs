@@ -13,9 +13,9 @@ use sha2::{Digest, Sha256};
 
 use crate::{Failure, Result, SqlState};
 
-/// The mechanism's name.
+/// The SASL name of the SCRAM mechanism without channel binding.
 pub const MECHANISM: &str = "SCRAM-SHA-256";
-/// The same, bound to the server's certificate.
+/// The SASL name of the SCRAM mechanism with channel binding to the server's certificate.
 pub const BOUND_MECHANISM: &str = "SCRAM-SHA-256-PLUS";
 
 pub const SALT_BYTES: usize = 16;
@@ -41,7 +41,7 @@ pub fn authenticated(key: &[u8], message: &[u8]) -> Key {
         .into()
 }
 
-/// Whether both are the same, in a time that does not tell where they differ.
+/// Compares two byte strings in constant time, so that the timing does not reveal where they differ.
 pub fn is_same(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |all, (a, b)| all | (a ^ b)) == 0
 }
@@ -66,7 +66,7 @@ fn salted(password: &str, salt: &[u8], iterations: u32) -> Key {
     all
 }
 
-/// What a server keeps of a password: enough to check a proof, too little to make one.
+/// The stored SCRAM form of a password. It suffices to verify a client's proof, but not to produce one.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Verifier {
     iterations: u32,
@@ -76,7 +76,7 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// Takes some milliseconds of computing.
+    /// Derives the verifier of a password. This takes some milliseconds of CPU time.
     pub fn new(password: &str, salt: [u8; SALT_BYTES]) -> Verifier {
         Verifier::derived(password, &salt, ITERATIONS)
     }
@@ -91,7 +91,8 @@ impl Verifier {
         }
     }
 
-    /// One that no password fits. With the same `seed` it looks the same each time, as that of a user does.
+    /// Creates a dummy verifier that matches no password. The same `seed` always gives the same verifier, so it looks like
+    /// that of a real user.
     pub fn of_nobody(seed: &[u8]) -> Verifier {
         let of = |what: &[u8]| authenticated(seed, what);
         Verifier {
@@ -118,7 +119,7 @@ impl Verifier {
         })
     }
 
-    /// Whether this is the password; takes as long as [`Verifier::new`].
+    /// Whether `password` matches this verifier. It takes as long as [`Verifier::new`].
     pub fn fits(&self, password: &str) -> bool {
         let given = Verifier::derived(password, &self.salt, self.iterations);
         is_same(&given.stored_key, &self.stored_key)
@@ -156,7 +157,7 @@ fn attribute<'a>(fields: &mut impl Iterator<Item = &'a str>, name: &str) -> Resu
     value.ok_or_else(malformed)
 }
 
-/// An exchange as the server sees it.
+/// The server side of a SCRAM exchange.
 pub struct Exchange {
     verifier: Verifier,
     /// What the client says of channel binding, with the data of it.
@@ -166,8 +167,8 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// `first`: the client's message. `certificate`: the hash that a client may bind the exchange to. Fails with
-    /// 08P01 for what is no such message.
+    /// Starts an exchange with the client's first message. `certificate` is the certificate hash for channel binding. Fails
+    /// with 08P01 for a malformed message.
     pub fn begin(
         first: &str,
         verifier: Verifier,
@@ -209,12 +210,13 @@ impl Exchange {
         })
     }
 
-    /// The answer to the first message.
+    /// The server's reply to the client's first message.
     pub fn challenge(&self) -> &str {
         &self.challenge
     }
 
-    /// The answer to the client's proof; `None` when that is not of the password.
+    /// Verifies the proof in the client's last message, and returns the server's final message. `None` if the password is
+    /// wrong.
     pub fn finish(&self, last: &str) -> Result<Option<String>> {
         let (message, proof) = last.rsplit_once(",p=").ok_or_else(malformed)?;
         let mut fields = message.split(',');
@@ -238,7 +240,7 @@ impl Exchange {
     }
 }
 
-/// An exchange as the client sees it.
+/// The client side of a SCRAM exchange.
 pub struct Proof {
     password: String,
     first: String,
@@ -252,12 +254,13 @@ impl Proof {
         }
     }
 
-    /// The first message.
+    /// The client's first SCRAM message.
     pub fn first(&self) -> String {
         format!("n,,{}", self.first)
     }
 
-    /// The answer to the server's challenge, and what the server then says if it knows the password as well.
+    /// Returns the client's answer to the server's challenge, and the final message to expect from a server that knows the
+    /// password.
     pub fn answer(&self, challenge: &str) -> Result<(String, String)> {
         let mut fields = challenge.split(',');
         let nonce = attribute(&mut fields, "r")?;

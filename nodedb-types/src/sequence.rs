@@ -19,13 +19,13 @@ pub struct Sequence {
     pub increment: i64,
     pub min: i64,
     pub max: i64,
-    /// Kept for clients that ask; values are reserved for all sessions together.
+    /// The declared `CACHE` size. It is only reported to clients; values are reserved for all sessions together.
     pub cache: i64,
     pub is_cycle: bool,
     pub owner: Option<Owner>,
-    /// Names the row with its position. `ALTER SEQUENCE … RESTART` gives it another one.
+    /// Identifies the stored row that holds the sequence's position. `ALTER SEQUENCE … RESTART` assigns a new one.
     pub values: u32,
-    /// The value that it gives first, while there is no such row.
+    /// The first value that the sequence returns, used while it has no stored position.
     pub first: i64,
     pub comments: Comments,
     pub access: Access,
@@ -40,7 +40,7 @@ pub struct Owner {
     pub is_identity: bool,
 }
 
-/// Where a sequence stands.
+/// The current state of a sequence: its last value, and whether a call has returned that value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Position {
     pub last_value: i64,
@@ -49,7 +49,7 @@ pub struct Position {
 }
 
 impl Sequence {
-    /// Where it stands before its first call.
+    /// The position of the sequence before its first call.
     pub fn beginning(&self) -> Position {
         Position {
             last_value: self.first,
@@ -57,7 +57,7 @@ impl Sequence {
         }
     }
 
-    /// The value that follows a position. 2200H when there is none.
+    /// Returns the next value after `position`. Fails with 2200H if the sequence is exhausted.
     pub fn next(&self, position: Position) -> Result<i64> {
         if !position.is_called {
             return Ok(position.last_value);
@@ -81,8 +81,8 @@ impl Sequence {
         }
     }
 
-    /// A position that the next `calls` calls do not pass, unless they begin the cycle again: with the
-    /// number of calls that it is good for, at least one.
+    /// Returns the position after up to `calls` more calls, and the number of calls that it covers, at least one. It stops
+    /// early at the sequence's bound, and does not wrap around there. `None` if the sequence is exhausted.
     pub fn ahead(&self, position: Position, calls: u64) -> Option<(Position, u64)> {
         let first = self.next(position).ok()?;
         let bound = if self.increment > 0 {

@@ -13,12 +13,12 @@ macro_rules! states {
             pub const TABLE: &'static [(SqlState, &'static str, &'static str)] =
                 &[$((SqlState::$name, $code, $text),)*];
 
-            /// The five characters.
+            /// The five-character code, such as `23505`.
             pub fn code(self) -> &'static str {
                 match self { $(SqlState::$name => $code,)* }
             }
 
-            /// The code's entry, if the table has it.
+            /// Looks up a five-character code. `None` if it is not in the table of known codes.
             pub fn from_code(code: &str) -> Option<SqlState> {
                 match code { $($code => Some(SqlState::$name),)* _ => None }
             }

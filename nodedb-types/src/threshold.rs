@@ -14,7 +14,8 @@ pub fn lower_thresholds() {
     ARE_LOW.store(true, Ordering::Relaxed);
 }
 
-/// The size at which a path changes: `usual`, or `low` after [`lower_thresholds`].
+/// Returns the input size at which the server switches to another code path: `usual`, or `low` in a debug build after
+/// [`lower_thresholds`].
 #[inline]
 pub fn threshold<T>(usual: T, low: T) -> T {
     match cfg!(debug_assertions) && ARE_LOW.load(Ordering::Relaxed) {

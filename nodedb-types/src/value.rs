@@ -62,7 +62,7 @@ impl Value {
         matches!(self, Value::Null)
     }
 
-    /// The type that the value alone tells, without length, precision or subtype; None for NULL.
+    /// Returns the type that can be inferred from the value alone, without length, precision or subtype. `None` for NULL.
     pub fn data_type_hint(&self) -> Option<DataType> {
         Some(match self {
             Value::Null => return None,
@@ -96,7 +96,8 @@ impl Value {
         of.map_or("unknown".into(), |of| of.plain_name())
     }
 
-    /// An element or a field as it is written out: a `char(n)` gets its trailing blanks back.
+    /// Pads a `char(n)` value with its trailing blanks, for output as an array element or a row field. Other values are
+    /// returned unchanged.
     #[must_use]
     pub fn padded(self, of: &DataType) -> Value {
         match (self, *of) {
@@ -111,8 +112,8 @@ impl Value {
     }
 }
 
-/// A float with every NaN as the positive quiet one. Processors make NaNs of either sign (x86 a
-/// negative one of `inf - inf`), SQL knows one.
+/// Replaces any NaN with the positive quiet NaN. Processors produce NaNs of either sign (on x86, `inf - inf` is negative),
+/// but SQL has only one NaN.
 pub fn one_nan_f64(v: f64) -> f64 {
     if v.is_nan() { f64::NAN.abs() } else { v }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// How long a yielding thread computes between two yields. Two of them on one
 /// processor would otherwise spend most of their time on context switches.
 const SLICE: Duration = Duration::from_micros(20);
-/// Items of a list that are dealt with between two calls of [`yield_point`].
+/// The number of list items to process between two calls of [`yield_point`].
 pub const ITEMS: usize = 16;
 
 thread_local! {

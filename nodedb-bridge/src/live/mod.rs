@@ -36,13 +36,13 @@ pub struct Watch {
     pub collection: CollectionId,
     /// A row that matters to the query satisfies every clause. Without clauses all rows matter.
     pub clauses: Vec<Clause>,
-    /// The query takes the changed rows. Otherwise a change only marks it as stale.
+    /// Whether the query receives the changed rows. If not, a change only marks the query as stale.
     pub takes_rows: bool,
     pub query: QueryId,
     pub inbox: Arc<Inbox>,
 }
 
-/// The event plane as live queries see it.
+/// The event plane's interface for live queries.
 pub trait LiveRouter: Send + Sync {
     /// Registers a watch. It gets the changes of all commits whose timestamps are taken after this call, and perhaps
     /// earlier ones. Fails with 53300 when there are too many, and with 57P01 when the plane has stopped.
@@ -67,10 +67,10 @@ impl RowChange {
     }
 }
 
-/// What has happened to the tables of one query.
+/// The pending changes of the tables that one live query reads.
 #[derive(Debug)]
 pub enum Changes {
-    /// These rows have changed, by key.
+    /// The changed rows, indexed by their keys.
     Rows(BTreeMap<Arc<[u8]>, (RowChange, Charge)>),
     /// The query must run again.
     Stale,
@@ -84,7 +84,7 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// The rows that wait are charged to `account`.
+    /// Creates an empty inbox. Its queued rows are charged to `account`.
     pub fn new(account: MemoryAccount) -> Arc<Inbox> {
         Arc::new(Inbox {
             waiting: Mutex::default(),
@@ -117,7 +117,7 @@ impl Inbox {
         self.reader.wake();
     }
 
-    /// Takes all that waits.
+    /// Removes and returns all queued changes.
     pub fn take(&self) -> BTreeMap<QueryId, Changes> {
         std::mem::take(&mut self.lock())
     }

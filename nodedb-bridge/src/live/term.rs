@@ -16,15 +16,16 @@ use crate::op::text::analyze::Analyzer;
 /// A longer value is not analyzed on the event plane, bytes. Its row counts as being everywhere in the dimension.
 const VALUE_BYTES_MAX: usize = 256 << 10;
 
-/// Alternatives. A row satisfies the clause if it satisfies one of them.
+/// A disjunction of terms. A row satisfies the clause if it satisfies at least one term.
 pub type Clause = Vec<Term>;
 
-/// A way to place rows. Columns are positions in the collection.
+/// A mapping from rows to positions, by which the event plane indexes conditions. Columns are given by their positions in
+/// the collection.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Dimension {
     /// The hash of a column's value.
     Hash(usize, DataType),
-    /// The first bytes of the value's key form, which has the order of the values.
+    /// The first bytes of the column value's key encoding, which sorts like the values.
     Order(usize, DataType),
     /// The hash of each word's stem.
     Stems(Vec<usize>, Arc<Analyzer>),
@@ -38,16 +39,16 @@ pub enum Dimension {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Region {
-    /// Both ends are included. It is empty if the first is the larger.
+    /// An interval that includes both ends. It is empty if the start is greater than the end.
     Interval(u128, u128),
     /// `[min x, min y, max x, max y]`.
     Area([f64; 4]),
 }
 
-/// Where a row is in a dimension.
+/// The position of a row in a [`Dimension`].
 #[derive(Debug, PartialEq)]
 pub enum Position {
-    /// None for a row that is nowhere.
+    /// The row's points in the dimension. The list is empty if the row has no position.
     Points(Vec<u128>),
     Area([f64; 4]),
     /// The row may be in any region.
@@ -74,7 +75,8 @@ fn hashed(bytes: &[u8]) -> Region {
 }
 
 impl Term {
-    /// The column has this value of its type, which may be NULL. `None` for a type without a key form.
+    /// Creates the term `column = value`. `value` has the column's type and may be NULL. Returns `None` for a type without
+    /// a key encoding.
     pub fn equal(column: usize, data_type: DataType, value: &Value) -> Option<Term> {
         Some(Term {
             dimension: Dimension::Hash(column, data_type),
@@ -82,7 +84,7 @@ impl Term {
         })
     }
 
-    /// The column is between two values of its type.
+    /// Creates a term that requires the column to lie between `low` and `high`, which have the column's type.
     pub fn range(
         column: usize,
         data_type: DataType,
@@ -102,7 +104,7 @@ impl Term {
         })
     }
 
-    /// One of the columns has a word with this stem.
+    /// Creates a term that requires a word with this stem in one of the columns.
     pub fn stem(columns: &[usize], analyzer: &Arc<Analyzer>, stem: &str) -> Term {
         Term {
             dimension: Dimension::Stems(columns.to_vec(), analyzer.clone()),
@@ -110,7 +112,7 @@ impl Term {
         }
     }
 
-    /// One of the columns has a word with this prefix.
+    /// Creates a term that requires a word with this prefix in one of the columns.
     pub fn prefix(columns: &[usize], analyzer: &Arc<Analyzer>, prefix: &str) -> Term {
         let bytes = prefix.as_bytes();
         Term {

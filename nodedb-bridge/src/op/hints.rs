@@ -8,7 +8,7 @@ use nodedb_types::ShardId;
 
 #[derive(Debug, Clone, Default)]
 pub struct Hints {
-    /// Other queries of the statement have the same set.
+    /// A cache for the evaluated row set, if other queries of the statement need the same set.
     pub shared: Option<SharedSet>,
     /// The receiver discards rows without a score, and those with a text score of 0.
     pub is_scored_only: bool,
@@ -17,7 +17,7 @@ pub struct Hints {
 /// The rows of a shard in the data plane's own form.
 pub type ShardRows = dyn Any + Send + Sync;
 
-/// A place for the evaluated set of several queries with the same conditions and the same snapshot.
+/// A cache for the row set of several queries that have the same conditions and the same snapshot.
 ///
 /// The first query that evaluates the set on a shard stores it, and the others read it. Only the shard's core uses its
 /// slot, so no thread waits for another. The sets are freed with the last query.

@@ -27,7 +27,8 @@ use keys::{Maker, Tag};
 /// Most columns: PostgreSQL's figure.
 const COLUMNS_MAX: usize = 32;
 
-/// The rows whose keys satisfy a formula. It is unknown for other rows in which the first column is NULL.
+/// An index predicate that is true for the rows whose keys satisfy a formula. For any other row it is unknown if the first
+/// column is NULL.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Op {
     pub keys: Keys,
@@ -57,7 +58,7 @@ pub static GIST: Contract = Contract {
     ..GIN
 };
 
-/// How the values of a column are taken apart.
+/// The operator class of an indexed column, which defines how a value is split into keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Class {
     Json,
@@ -69,7 +70,8 @@ pub enum Class {
 }
 
 impl Class {
-    /// That of each column. Fails with 42704 for an unknown operator class, and 42804 for one of another type.
+    /// Returns the class of each column of the index. Fails with 42704 for an unknown operator class, and with 42804 for a
+    /// class of another data type.
     pub fn of_columns(collection: &Collection, index: &Index) -> Result<Vec<Class>> {
         let class = |(at, column): (usize, &usize)| {
             let data_type = collection.columns[*column].data_type.unrounded();
@@ -225,13 +227,13 @@ fn predicate(_: &Collection, index: &Index, call: &Call) -> Result<Option<IndexO
     }))
 }
 
-/// Whether an index has this contract.
+/// Whether the index is an inverted index (`gin` or `gist`).
 pub fn is_its(index: &Index) -> bool {
     [GIN.method, GIST.method].contains(&&*index.method)
 }
 
-/// An op that is true for at least the rows for which `call` is true, if the index has one. It says nothing about
-/// where the call is false or unknown.
+/// Returns an index predicate that is true for a superset of the rows for which `call` is true, if the index supports one.
+/// It does not tell where the call is false or unknown.
 pub fn candidates(collection: &Collection, index: &Index, call: &Call) -> Option<IndexOp> {
     use Argument::{Column, Constant};
     let (name, column, value, rest) = match (&*call.name, &call.arguments[..]) {

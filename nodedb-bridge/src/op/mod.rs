@@ -26,7 +26,7 @@ pub enum IndexOp {
 }
 
 impl IndexOp {
-    /// The predicate for people; `columns` are the names of the index's columns.
+    /// Formats the predicate for display. `columns` are the names of the index's columns.
     pub fn show(&self, columns: &[&str]) -> String {
         match self {
             IndexOp::Ordered(op) => op.show(columns),
@@ -37,7 +37,7 @@ impl IndexOp {
     }
 }
 
-/// A ranking that an index method can do inside an allowed set.
+/// A ranking that an index method can compute over a set of allowed rows.
 #[derive(Debug, Clone, PartialEq)]
 pub enum IndexRank {
     Text(text::Rank),
@@ -46,7 +46,7 @@ pub enum IndexRank {
 }
 
 impl IndexRank {
-    /// The ranking for people.
+    /// Formats the ranking for display.
     pub fn show(&self) -> String {
         match self {
             IndexRank::Text(rank) => format!("bm25 of {}", rank.query),
@@ -99,26 +99,26 @@ const VALUE_CHARS_SHOWN: usize = 40;
 /// Options of an index in canonical form, as `WITH (name = value)` lists them.
 pub type IndexOptions = Vec<(String, String)>;
 
-/// What an index method tells the planner about itself.
+/// The planner's interface to an index method.
 pub struct Contract {
     /// The index method, such as `fulltext`.
     pub method: &'static str,
-    /// Other names of it.
+    /// Other names of the index method.
     pub aliases: &'static [&'static str],
-    /// Whether its columns have an order, so that `ASC` and `DESC` mean something.
+    /// Whether the index keeps its columns in order, so that `ASC` and `DESC` have an effect.
     pub sorts: bool,
     /// Checks a `CREATE INDEX` (columns, operator class, options); fails with 22023, 42804 or
     /// 0A000. Gives the options in canonical form.
     pub check_index: fn(&Collection, &Index) -> Result<IndexOptions>,
-    /// The op by which `index` answers `call` exactly, if it can.
+    /// Returns the index predicate that answers a call exactly, or `None` if the index cannot answer it.
     pub predicate: fn(&Collection, &Index, &Call) -> Result<Option<IndexOp>>,
-    /// One op for both of two, where a row must satisfy both, if there is one.
+    /// Combines two index predicates into one that is their conjunction, if that is possible.
     pub both: fn(&IndexOp, &IndexOp) -> Option<IndexOp>,
     /// The ranking for an ORDER BY term.
     pub rank: fn(&Collection, &Index, &Call) -> Result<Option<IndexRank>>,
 }
 
-/// All index methods. A new one adds a line.
+/// The contracts of all index methods. Add a line here for a new method.
 pub static CONTRACTS: &[&Contract] = &[
     &ordered::CONTRACT,
     &text::CONTRACT,

@@ -11,21 +11,21 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, key, threshold};
 use super::sorted_keys::SortedKeys;
 use super::{Argument, Call, Contract, IndexOp, IndexOptions, IndexRank, shown};
 
-/// A predicate over the first column of an index. Values have the column's type. Rows with NULL in it
-/// are unknown to all but [`Op::IsNull`] and [`Op::Leading`].
+/// A predicate on the first column of an ordered index. Its values have the column's type. If the column is NULL, every
+/// predicate except [`Op::IsNull`] and [`Op::Leading`] is unknown.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Op {
     /// `col IN (values)`; one value for equality.
     In(Vec<Value>),
-    /// The same of many values.
+    /// `col IN (values)` for a long list, which is already encoded as sorted keys.
     Listed(List),
     Range {
         low: Bound<Value>,
         high: Bound<Value>,
     },
     IsNull,
-    /// A condition on each of the first columns, in their order: true where all of them are true, and
-    /// false elsewhere, also where one is unknown. All but the last ask for one value or for NULL.
+    /// One condition for each leading column of the index, in column order. The result is true if all of them are true, and
+    /// otherwise false, never unknown. All but the last test for a single value or for NULL.
     Leading(Vec<Op>),
 }
 
@@ -40,16 +40,16 @@ const INDEX_COLUMNS_MAX: usize = 32;
 /// Values of a list that are shown.
 const SHOWN_MAX: usize = 5;
 
-/// Values as an index has them.
+/// The values of an `IN` list, encoded as sorted index keys.
 #[derive(Debug, Clone, PartialEq)]
 pub struct List {
-    /// Those that `EXPLAIN` shows.
+    /// The first few values, which `EXPLAIN` shows.
     first: Vec<Value>,
     bytes: SortedKeys,
 }
 
 impl List {
-    /// Of values of one type; NULLs among them equal nothing.
+    /// Creates a list from values of one type. NULLs match nothing.
     pub fn new(mut values: Vec<Value>) -> Result<List> {
         let bytes = SortedKeys::of_values(&values)?;
         values.truncate(SHOWN_MAX + 1);
@@ -59,7 +59,8 @@ impl List {
         })
     }
 
-    /// Of keys that the statement has computed. They are not shown: they may come from the tables behind a view.
+    /// Creates a list from keys that the statement has computed. `EXPLAIN` does not show them, because they may come from
+    /// the tables behind a view.
     pub fn of_sorted(bytes: SortedKeys) -> List {
         List {
             first: Vec::new(),
@@ -72,8 +73,8 @@ impl List {
     }
 }
 
-/// How many of an index's columns, from the first on, can be read from its entries. The key of a float, a numeric or
-/// an interval does not tell equal values apart.
+/// Returns how many leading columns of an index can be read from its entries. Floats, numerics and intervals cannot,
+/// because values that compare as equal share one key.
 pub fn readable_columns(collection: &Collection, index: &Index) -> usize {
     let is_readable = |(at, column): &(usize, &usize)| {
         let data_type = collection.columns[**column].data_type;
@@ -119,7 +120,7 @@ pub static CONTRACT: Contract = Contract {
 };
 
 impl Op {
-    /// As SQL says it.
+    /// Formats the predicate as SQL.
     pub(super) fn show(&self, columns: &[&str]) -> String {
         let column = columns.first().copied().unwrap_or_default();
         match self {
@@ -166,7 +167,7 @@ fn both(a: &IndexOp, b: &IndexOp) -> Option<IndexOp> {
     }
 }
 
-/// The condition that two on the same column are together, if it is one of these.
+/// Combines two conditions on the same column into their conjunction. Returns `None` if one `Op` cannot express it.
 pub fn both_of(a: &Op, b: &Op) -> Option<Op> {
     let (Op::Range { low, high }, Op::Range { low: l, high: h }) = (a, b) else {
         return None;
@@ -242,8 +243,8 @@ fn check_index(collection: &Collection, index: &Index) -> Result<IndexOptions> {
     Ok(Vec::new())
 }
 
-/// The constant as a value of the column's type, where comparing the two is comparing within that
-/// type; `None` leaves the comparison to the expression engine.
+/// Converts a constant to the column's type, if that does not change the result of comparing it with the column. `None`
+/// leaves the comparison to the expression engine.
 pub fn exact(value: &Value, data_type: &DataType) -> Option<Value> {
     let integer = match value {
         Value::Int2(n) => Some(i64::from(*n)),
@@ -289,7 +290,7 @@ fn predicate(collection: &Collection, index: &Index, call: &Call) -> Result<Opti
     Ok(op.map(listed).transpose()?.map(IndexOp::Ordered))
 }
 
-/// The same condition, a long list made ready.
+/// Converts a long `IN` list to [`Op::Listed`]. Returns any other condition unchanged.
 fn listed(op: Op) -> Result<Op> {
     Ok(match op {
         Op::In(values) if values.len() >= threshold(LISTED_MIN, 2) => {
@@ -299,19 +300,20 @@ fn listed(op: Op) -> Result<Op> {
     })
 }
 
-/// What an index answers of several conditions, all of which a row must meet.
+/// The part of a conjunction that the leading columns of an ordered index can answer.
 #[derive(Debug)]
 pub struct Leading {
-    /// One for each of the first columns of the index.
+    /// One predicate for each leading column of the index.
     pub ops: Vec<Op>,
-    /// Columns, from the first on, that are the same in all such rows.
+    /// The number of leading columns that have the same value in all matching rows.
     pub fixed: usize,
-    /// Positions of the conditions that are answered.
+    /// The positions of the conditions that the index answers.
     pub answered: Vec<usize>,
 }
 
 impl Leading {
-    /// `calls`: the conditions, where they are calls. A column's `is not null` is one, too.
+    /// Matches a conjunction against the leading columns of an index. `calls` has an entry for each condition, which is
+    /// `None` if the condition is not a call. `is not null` on a column counts as a call.
     pub fn of(
         collection: &Collection,
         index: &Index,
@@ -342,7 +344,7 @@ impl Leading {
         Ok((!leading.ops.is_empty()).then_some(leading))
     }
 
-    /// All of them as one.
+    /// Combines the predicates on the leading columns into one index predicate.
     pub fn into_op(self) -> IndexOp {
         IndexOp::Ordered(Op::Leading(self.ops))
     }
@@ -427,7 +429,7 @@ fn narrower((known, mut answered): (Op, Vec<usize>), (op, at): (Op, usize)) -> (
     (known, answered)
 }
 
-/// The condition on a column that a call is, where an order of the column's values answers it.
+/// Converts a call to a predicate on the column `of`, if an ordered index on that column could answer it.
 pub fn of_column(collection: &Collection, of: usize, call: &Call) -> Option<Op> {
     let Some(Argument::Column(column)) = call.arguments.first() else {
         return None;

@@ -19,13 +19,13 @@ use crate::op::{IndexOp, IndexRank, ordered};
 #[derive(Debug, Clone)]
 pub struct SetQuery {
     pub collection: CollectionId,
-    /// Only this shard, where the key is known; else all shards of the core.
+    /// The only shard to read, if the key is known. `None` reads all shards of the core.
     pub shard: Option<ShardId>,
     pub sources: Vec<Source>,
-    /// Over positions of `sources`.
+    /// The Boolean expression that selects the rows. It refers to `sources` by position.
     pub set: SetExpr,
     pub order: Order,
-    /// Rows that this core need send at the most.
+    /// The maximum number of rows that this core needs to send.
     pub limit: Option<u64>,
     pub output: Output,
     /// Report the size of every set and the time spent, in the stream's last frame.
@@ -34,7 +34,7 @@ pub struct SetQuery {
 }
 
 impl SetQuery {
-    /// How many rows of a collection a set has.
+    /// Creates a query that counts the rows of a collection that are in `set`.
     pub fn count(collection: CollectionId, sources: Vec<Source>, set: SetExpr) -> SetQuery {
         SetQuery {
             collection,
@@ -49,7 +49,7 @@ impl SetQuery {
         }
     }
 
-    /// The sources that all rows of the set meet, if the set is nothing but that.
+    /// Returns the positions of the sources that are ANDed together, if the set is a plain conjunction of sources.
     pub fn conjuncts(&self) -> Option<impl Iterator<Item = usize> + Clone> {
         let terms = match &self.set {
             SetExpr::All => &[],
@@ -64,7 +64,8 @@ impl SetQuery {
         is_plain.then(|| terms.iter().filter_map(source))
     }
 
-    /// The one source that is no expression, in a query without an order whose set is a conjunction of sources.
+    /// Returns the position of the only source that is a lookup and not an expression. `None` unless the query is unordered
+    /// and its set is a conjunction with exactly one lookup.
     pub fn sole_lookup(&self) -> Option<usize> {
         if !matches!(self.order, Order::Any) || self.hints.shared.is_some() {
             return None;
@@ -74,7 +75,7 @@ impl SetQuery {
         next().filter(|_| next().is_none())
     }
 
-    /// The columns that the output and the expressions read, if they need nothing else of a row.
+    /// Returns the columns that the output and the expressions read. `None` if they need more of a row than its columns.
     pub fn columns_read(&self) -> Option<Vec<usize>> {
         let mut columns = Vec::new();
         let mut expressions = Vec::new();
@@ -109,7 +110,8 @@ impl SetQuery {
     }
 }
 
-/// A predicate with SQL's three values: a source knows which rows are true and which unknown.
+/// One predicate of a set query, with SQL's three-valued logic. It yields the rows for which it is true and those for which
+/// it is unknown.
 #[derive(Debug, Clone)]
 pub enum Source {
     /// Answered by an index.
@@ -118,12 +120,12 @@ pub enum Source {
     Keys(ordered::Op),
     /// The key is one of a list.
     KeyList(Arc<KeyList>),
-    /// Evaluated over rows; bool-valued. It is asked only about rows that other terms left over.
+    /// A Boolean expression that is evaluated on rows. It runs only on the rows that other predicates have left.
     Expression(Arc<dyn BatchExpression>),
 }
 
 impl Source {
-    /// The sets of keys that it carries: one for each shard, one for all of them, or none.
+    /// The key sets in this source: one per shard, one for all shards, or none.
     pub fn sorted_keys(&self) -> &[SortedKeys] {
         match self {
             Source::KeyList(list) => &list.by_shard,
@@ -136,13 +138,13 @@ impl Source {
         }
     }
 
-    /// The keys in these sets.
+    /// The total number of keys in the source's key sets.
     pub fn key_count(&self) -> usize {
         self.sorted_keys().iter().map(SortedKeys::len).sum()
     }
 }
 
-/// Keys that a condition names. A shard looks up its own ones only: no other can hold them.
+/// The primary keys that a condition lists, grouped by shard. Each shard looks up only the keys that it can hold.
 #[derive(Debug, Clone, PartialEq)]
 pub struct KeyList {
     op: Option<ordered::Op>,
@@ -150,8 +152,8 @@ pub struct KeyList {
 }
 
 impl KeyList {
-    /// `values` have the key column's type; NULLs among them equal no key. `shards` and `seed` are
-    /// those of the data directory.
+    /// Creates a list from values of the key column's type. NULLs match no key. `shards` and `seed` are those of the data
+    /// directory.
     pub fn new(values: Vec<Value>, shards: u16, seed: u64) -> Result<KeyList> {
         Ok(KeyList {
             by_shard: SortedKeys::of_values(&values)?.by_shard(shards, seed),
@@ -159,7 +161,7 @@ impl KeyList {
         })
     }
 
-    /// The same of keys that the statement has computed.
+    /// Creates a list from sorted keys that the statement has computed.
     pub fn of_sorted(keys: SortedKeys, shards: u16, seed: u64) -> KeyList {
         KeyList {
             by_shard: keys.by_shard(shards, seed),
@@ -167,7 +169,7 @@ impl KeyList {
         }
     }
 
-    /// Keys that are known as bytes only.
+    /// Creates a list from encoded keys, each with its shard. The values of the keys are not known.
     pub fn of_bytes(keys: impl IntoIterator<Item = (ShardId, Box<[u8]>)>, shards: u16) -> KeyList {
         let mut by_shard = vec![Vec::new(); usize::from(shards)];
         for (shard, key) in keys {
@@ -179,7 +181,8 @@ impl KeyList {
         }
     }
 
-    /// Hidden keys, as bytes. They do not tell the shard of their row, so each shard looks up all of them.
+    /// Creates a list from encoded hidden keys. A hidden key does not determine the shard of its row, so each shard looks
+    /// up all of them.
     pub fn of_hidden(keys: Vec<Box<[u8]>>, shards: u16) -> KeyList {
         KeyList {
             op: None,
@@ -193,16 +196,17 @@ impl KeyList {
         keys.unwrap_or_default()
     }
 
-    /// The condition as an index would be asked it, where the keys' values are known.
+    /// Returns the list as a predicate for an ordered index, or `None` if only the encoded keys are known.
     pub fn op(&self) -> Option<&ordered::Op> {
         self.op.as_ref()
     }
 }
 
-/// A Boolean over sources. `Not` is relative to the rows alive and keeps unknown unknown.
+/// A Boolean expression over the sources of a set query. `Not` takes the complement within the live rows, and leaves
+/// unknown rows unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SetExpr {
-    /// Every row alive.
+    /// All live rows.
     All,
     /// No row.
     Nothing,
@@ -226,14 +230,13 @@ pub enum Order {
     Any,
     /// By canonical key bytes.
     Key(Direction),
-    /// By columns of an ordered index as `Index::walk_order` says, then by the key ascending.
+    /// Ordered by the columns of an ordered index, as `Index::walk_order` defines it, and then by ascending key.
     Index {
         index: IndexId,
-        /// So many of its columns, from the first on.
+        /// The number of leading index columns to order by.
         columns: usize,
         direction: Direction,
-        /// What the index answers of the conditions that all rows of the set meet: rows elsewhere in the
-        /// order need not be looked at.
+        /// An index predicate that all rows of the set satisfy. The scan can skip the parts of the index outside it.
         within: Option<IndexOp>,
     },
     /// Best first by a ranker (smallest distance or largest score), then by the key ascending.
@@ -243,7 +246,7 @@ pub enum Order {
 
 #[derive(Debug, Clone)]
 pub struct RankSpec {
-    /// The index that may answer; `None` scores every allowed row from its columns.
+    /// The index that may compute the ranking. With `None`, every allowed row is scored from its columns.
     pub index: Option<IndexId>,
     pub rank: IndexRank,
 }
@@ -253,7 +256,7 @@ pub enum Output {
     Rows(Vec<OutputColumn>),
     /// One `Frame::Count`; nothing is fetched.
     Count,
-    /// Groups instead of rows.
+    /// Partial aggregates per group, instead of rows.
     Groups(Arc<Grouping>),
 }
 
@@ -264,16 +267,16 @@ pub enum Output {
 /// The receiver merges the groups. Empty groups are not sent.
 #[derive(Debug, Clone, Default)]
 pub struct Grouping {
-    /// What is computed of each row. Keys and aggregates name positions of this list.
+    /// The values that are computed for each row. Group keys and aggregates refer to them by position.
     pub values: Vec<Operand>,
     pub keys: Vec<usize>,
-    /// If there are any, the rows are grouped by each of these lists instead of by `keys`. A batch then has the groups
-    /// of one list, and the position of that list as a last column (`Int32`).
+    /// The grouping sets. If there are any, the rows are grouped by each set instead of by `keys`. A batch then holds the
+    /// groups of one set, with the position of that set as its last column (`Int32`).
     pub sets: Vec<Vec<usize>>,
     pub aggregates: Vec<PartialAggregate>,
 }
 
-/// A value of each row.
+/// A value that is computed for each row, as input to a group key or an aggregate.
 #[derive(Debug, Clone)]
 pub enum Operand {
     Column(usize),
@@ -283,21 +286,22 @@ pub enum Operand {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartialAggregate {
     pub measure: Measure,
-    /// NULLs do not count. `None`: every row counts; for [`Measure::Count`] only.
+    /// The position of the value to aggregate. NULLs are skipped. `None` counts every row, and is valid only for
+    /// [`Measure::Count`].
     pub of: Option<usize>,
-    /// A boolean: only rows for which it is true count.
+    /// The position of a Boolean value that filters the input. Only rows for which it is true are aggregated.
     pub filter: Option<usize>,
 }
 
-/// What is computed of the values of a group. All but a count are NULL where there is no value.
+/// An aggregate function that cores compute per group. All except `Count` return NULL for a group without values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Measure {
-    /// `Int64`.
+    /// The count, as `Int64`.
     Count,
-    /// Of integers and `numeric(p, s)`, `Decimal256(76, 0)`: exact, in units of the type's scale, or the greatest `i256`
-    /// for NaN. Of open numerics an open numeric. Of floats `Float64`.
+    /// The sum. For integers and `numeric(p, s)` it is an exact `Decimal256(76, 0)` in units of the type's scale, and the
+    /// greatest `i256` means NaN. For unconstrained numerics it is an unconstrained numeric, and for floats a `Float64`.
     Sum,
-    /// Of the values' own type, by SQL's order: of booleans, numbers, dates, timestamps and text.
+    /// The minimum in SQL's order, with the type of the input. It supports booleans, numbers, dates, timestamps and text.
     Least,
     Greatest,
 }
@@ -309,13 +313,13 @@ pub enum OutputColumn {
     Column(usize),
     /// Canonical key bytes (Binary): the tie-breaker of every order.
     Key,
-    /// `Int64`; names the row to a later staged write.
+    /// The row id (`Int64`), by which a later staged write refers to the row.
     Surrogate,
     /// `Int64`: commit timestamp of the version read.
     Version,
-    /// `Int32`.
+    /// The row's shard (`Int32`).
     Shard,
-    /// Boolean, NULL where unknown: a source's value for the row.
+    /// The result of the source at this position for the row: a Boolean, or NULL for unknown.
     Truth(usize),
     /// `Float64`: the ranker's distance or score.
     Score,
@@ -326,14 +330,15 @@ pub enum OutputColumn {
 pub struct TextStatistics {
     /// Live documents.
     pub documents: u64,
-    /// Tokens in them.
+    /// The total number of tokens in the live documents.
     pub tokens: u64,
     /// Live documents that hold each scored term, in the order the ranker lists its terms.
     pub document_frequency: Vec<u64>,
 }
 
 impl TextStatistics {
-    /// Removes a part. Counts that were taken at different times may disagree, so none falls below 0.
+    /// Subtracts `other` from these statistics. Counts stop at 0, because counts that were taken at different times may
+    /// disagree.
     pub fn subtract(&mut self, other: &TextStatistics) {
         self.documents = self.documents.saturating_sub(other.documents);
         self.tokens = self.tokens.saturating_sub(other.tokens);
@@ -346,7 +351,7 @@ impl TextStatistics {
         }
     }
 
-    /// Adds another core's part.
+    /// Adds the statistics of another core.
     pub fn merge(&mut self, other: &TextStatistics) {
         self.documents += other.documents;
         self.tokens += other.tokens;
@@ -364,15 +369,15 @@ impl TextStatistics {
     }
 }
 
-/// What one core did for a set query; sent with the last frame when asked for.
+/// One core's execution statistics for a set query. On request they are sent with the last frame.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ScanReport {
     pub core: u16,
-    /// In the order of the query's sources.
+    /// One report for each source, in the order of the query's sources.
     pub sources: Vec<SourceReport>,
     /// Live rows of the table in the shards that were asked.
     pub table_rows: u64,
-    /// Rows in the final set, where it was built whole.
+    /// The number of rows in the final set, if the set was built completely.
     pub set_rows: Option<u64>,
     /// The set was taken from an earlier query of the statement.
     pub is_set_reused: bool,
@@ -392,14 +397,14 @@ pub struct ScanReport {
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct SourceReport {
-    /// What answered, such as `packages_text (fulltext)`.
+    /// The index or method that answered the predicate, such as `packages_text (fulltext)`.
     pub source: String,
     /// Rows for which the predicate was found true, in the blocks that were visited.
     pub rows: u64,
-    /// Those of them that the sources before it had left in question.
+    /// The number of matching rows that the sources evaluated earlier had not already ruled out.
     pub rows_kept: u64,
     pub blocks: u64,
-    /// Its place in the order of evaluation, from 1, on the largest shard.
+    /// The source's position in the evaluation order on the largest shard, counted from 1.
     pub step: usize,
     /// CPU time, nanoseconds.
     pub cpu_ns: u64,

@@ -52,14 +52,14 @@ impl Default for SortedKeys {
 }
 
 impl SortedKeys {
-    /// Of key bytes in any order. None may be the beginning of another.
+    /// Creates a set from encoded keys in any order. No key may be a prefix of another.
     pub fn of_bytes(mut keys: Vec<Box<[u8]>>) -> SortedKeys {
         keys.sort_unstable();
         keys.dedup();
         SortedKeys(Form::Bytes(keys.into()))
     }
 
-    /// Of values of one type. NULLs are left out.
+    /// Creates a set from values of one type. NULLs are left out.
     pub fn of_values(values: &[Value]) -> Result<SortedKeys> {
         let known = values.iter().filter(|value| !value.is_null());
         let integer = |value: &Value| match value {
@@ -77,7 +77,7 @@ impl SortedKeys {
         Ok(SortedKeys::of_bytes(bytes.collect::<Result<_>>()?))
     }
 
-    /// As keys of an integer type. Those outside of its range are left out.
+    /// Creates a set of keys of an integer type. Integers outside the type's range are left out.
     pub fn of_integers(mut integers: Vec<i64>, data_type: DataType) -> SortedKeys {
         let (width, min) = match data_type {
             DataType::Int2 => (2, i64::from(i16::MIN)),
@@ -184,7 +184,7 @@ impl SortedKeys {
         cursor
     }
 
-    /// The keys of each shard, if they are whole primary keys.
+    /// Splits the set by shard. The keys must be complete primary keys.
     pub(super) fn by_shard(&self, shards: u16, seed: u64) -> Vec<SortedKeys> {
         let place = |key: &[u8]| usize::from(key::shard_of(key, seed, shards).0);
         match &self.0 {
@@ -218,7 +218,7 @@ pub struct SortedCursor {
 }
 
 impl SortedCursor {
-    /// `None` behind the last key.
+    /// Returns the key at the cursor, or `None` after the last key.
     #[inline]
     pub fn key(&self) -> Option<&[u8]> {
         match &self.keys.0 {
@@ -227,7 +227,7 @@ impl SortedCursor {
         }
     }
 
-    /// Keys before the position.
+    /// The number of keys before the cursor.
     pub fn passed(&self) -> usize {
         self.passed
     }

@@ -30,16 +30,17 @@ pub enum Op {
     Within { shape: Value },
     /// `ST_Contains(col, shape)`: the column's value contains the shape.
     Contains { shape: Value },
-    /// Rows that may meet one of the boxes, and rows that a test against a shape of this reference system fails for.
+    /// Selects the rows that may intersect one of the boxes. It also selects the rows for which a test against a shape with
+    /// this SRID would raise an error.
     Candidates { boxes: Vec<Bounds>, srid: i32 },
 }
 
 /// `ORDER BY column <-> shape`, or by `ST_Distance`: nearest first.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rank {
-    /// EWKB of the column's kind.
+    /// The shape to measure the distance to, as EWKB of the column's spatial type.
     pub shape: Value,
-    /// The order of the arguments: rounding may tell them apart.
+    /// Whether the column is the first argument of the distance. The order of the arguments can affect rounding.
     pub is_column_first: bool,
 }
 
@@ -53,7 +54,7 @@ pub static CONTRACT: Contract = Contract {
     rank,
 };
 
-/// A shape as WKT, cut where it is long.
+/// Formats a shape as WKT, truncated if it is long.
 pub(super) fn shown(shape: &Value) -> String {
     let geometry = match shape {
         Value::Geometry(bytes) | Value::Geography(bytes) => Geometry::from_ewkb(bytes).ok(),
@@ -67,7 +68,7 @@ pub(super) fn shown(shape: &Value) -> String {
 }
 
 impl Op {
-    /// As SQL says it, the shape as WKT.
+    /// Formats the predicate as SQL, with the shape as WKT.
     pub(super) fn show(&self, columns: &[&str]) -> String {
         let column = columns.join(", ");
         match self {
@@ -147,7 +148,8 @@ fn is_cheap(collection: &Collection, index: &Index, shape: &Value) -> bool {
         || has_points && ewkb.len() <= SHAPE_BYTES_MAX
 }
 
-/// Whether an op can fail because of a row: for its reference system, its coordinates or its size on the globe.
+/// Whether the predicate can raise an error for some row, because of the row's reference system, its coordinates or its
+/// size on the globe.
 pub fn may_fail(collection: &Collection, index: &Index, op: &IndexOp) -> bool {
     let IndexOp::Spatial(op) = op else {
         return false;
@@ -159,7 +161,8 @@ pub fn may_fail(collection: &Collection, index: &Index, op: &IndexOp) -> bool {
     !has_places && !matches!(op, Op::Candidates { .. })
 }
 
-/// An op that is true wherever a spatial predicate is true or fails, and unknown for NULL.
+/// Returns an index predicate that selects every row for which the spatial call is true or raises an error. It is unknown
+/// for NULL.
 pub fn candidates(index: &Index, call: &Call) -> Option<IndexOp> {
     let (shape, _, rest) = shape_beside(index, call)?;
     let distance = match (call.name.as_str(), rest) {

@@ -32,17 +32,17 @@ pub use parse::{parse, parse_web};
 pub enum Query {
     /// One word as typed; it may analyse to several tokens, which then must follow each other.
     Word(String),
-    /// `word*`: as a word, but its last token is the beginning of one, unstemmed.
+    /// `word*`: matches like a word, except that its last token is an unstemmed prefix.
     Prefix(String),
     /// Words that must follow each other.
     Phrase(String),
-    /// `word~1`: also the words within so many edits of it.
+    /// `word~1`: matches the word, and all words within this edit distance of it.
     Fuzzy(String, u32),
-    /// `"a b"~2`: a phrase whose words may be so many positions out of place.
+    /// `"a b"~2`: a phrase whose words may be out of place by this many positions.
     Near(String, u32),
-    /// `query^2`: its terms score so many times as much.
+    /// `query^2`: multiplies the scores of the query's terms by this factor.
     Boost(f64, Box<Query>),
-    /// Within one column, by its place among those of the index, and its name.
+    /// Restricts a query to one column, which is given by its position in the index and by its name.
     In(usize, String, Box<Query>),
     And(Vec<Query>),
     Or(Vec<Query>),
@@ -53,7 +53,7 @@ pub enum Query {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TextFunction {
     pub name: &'static str,
-    /// It gives the rank, else whether the row matches.
+    /// Whether the function returns a score. Otherwise it returns whether the row matches.
     pub is_score: bool,
     /// Its queries are written as for a web search engine.
     is_web: bool,
@@ -74,28 +74,28 @@ pub static FUNCTIONS: [TextFunction; 4] = [
     function("text_search_score", true, true),
 ];
 
-/// The function of a name.
+/// Looks up a full-text function by name.
 pub fn function_named(name: &str) -> Option<&'static TextFunction> {
     FUNCTIONS.iter().find(|function| function.name == name)
 }
 
-/// `text_match` and `text_search`.
+/// The index predicate for `text_match` and `text_search`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Op {
     pub query: Arc<Query>,
 }
 
-/// `bm25_score` and `text_search_score`, best first.
+/// The ranking for `bm25_score` and `text_search_score`, best first.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rank {
     pub query: Arc<Query>,
-    /// Over all shards; filled in after the statistics round.
+    /// The BM25 statistics of all shards. They are filled in after the round of requests that collects them.
     pub statistics: Option<Arc<TextStatistics>>,
-    /// The rows that they are of, if not all.
+    /// The rows that the statistics cover. `None` means all rows.
     pub of: Option<Counted>,
 }
 
-/// A count of the rows that statistics are of. It is equal to itself only.
+/// A count query that selects the rows that BM25 statistics cover. Equality compares the pointers.
 #[derive(Debug, Clone)]
 pub struct Counted(pub Arc<SetQuery>);
 

@@ -18,7 +18,7 @@ pub struct Rank {
     pub column: usize,
     pub metric: Metric,
     pub query: Arc<[f32]>,
-    /// Plans are cached, so control sets this for each execution.
+    /// The search strategy. Control sets it for each execution, because plans are cached.
     pub search: Search,
 }
 
@@ -27,24 +27,24 @@ pub struct Rank {
 pub enum Search {
     #[default]
     Exact,
-    /// A shard walks its graph where that is cheaper than a scan, with the effort of its
-    /// [`filter_class`]. It scans where there is none.
+    /// Each shard searches its HNSW graph if that is cheaper than a scan. It uses the effort for its [`filter_class`], and
+    /// scans if that class has none.
     Walk(Arc<[Option<Effort>; FILTER_CLASSES]>),
     /// No rows are sent. The query's report has a [`RecallSample`].
     Sample,
 }
 
-/// The effort of a walk.
+/// The effort of an HNSW graph search.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Effort {
-    /// The number of candidates that it keeps.
+    /// The number of candidates that the search keeps.
     pub ef: u32,
-    /// The recall that was measured with it, for `EXPLAIN ANALYZE`.
+    /// The recall that was measured at this effort, for `EXPLAIN ANALYZE`.
     pub recall: Option<f32>,
 }
 
 impl Search {
-    /// The same effort under every filter.
+    /// Creates a graph search that uses the same `ef` for every filter class.
     pub fn with_ef(ef: u32) -> Search {
         Search::Walk(Arc::new(
             [Some(Effort { ef, recall: None }); FILTER_CLASSES],
@@ -52,40 +52,42 @@ impl Search {
     }
 }
 
-/// The least share of an index's rows that the filters of each class allow, percent.
+/// For each filter class, the minimum percentage of an index's rows that a filter of that class lets through.
 pub const FILTER_PERCENTS: [u64; 4] = [70, 20, 5, 0];
 pub const FILTER_CLASSES: usize = FILTER_PERCENTS.len();
 
-/// Filters are classed by their selectivity, because recall depends on it.
+/// Returns the class of a filter that lets `allowed` of `rows` rows through. Filters are classed by selectivity, because
+/// recall depends on it.
 pub fn filter_class(allowed: u64, rows: u64) -> usize {
     FILTER_PERCENTS.partition_point(|percent| allowed * 100 < rows * percent)
 }
 
-/// The number of efforts that a sample tries.
+/// The number of `ef` values that a recall sample tries.
 pub const EFFORT_STEPS: usize = 16;
 
-/// The `ef` of one of these steps, for a query that wants `k` rows. It doubles every two steps.
+/// Returns the `ef` that a recall sample tries at `step`, for a query that wants `k` rows. It doubles every two steps.
 pub fn ef_of_step(k: u64, step: usize) -> u32 {
     let ef = k.clamp(8, 1 << 16) << (step / 2);
     (ef + step as u64 % 2 * ef * 2 / 5) as u32
 }
 
-/// One query, answered exactly and by walks of growing effort, on one core or on all.
+/// A measurement of recall, from one core or from all. One query is answered exactly, and then by graph searches of
+/// increasing effort.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RecallSample {
     /// The exact best rows of each shard that has a graph: the distance, and the first step of
     /// effort that found the row ([`EFFORT_STEPS`] if none did).
     pub rows: Vec<(f64, usize)>,
-    /// The filter classes in which shards walked.
+    /// For each filter class, whether a shard searched its graph in that class.
     pub classes: [bool; FILTER_CLASSES],
-    /// Nodes of the graphs.
+    /// The total number of nodes in the HNSW graphs.
     pub nodes: u64,
-    /// Nodes that were added to them or removed since the server started.
+    /// The number of nodes that were added to or removed from the graphs since the server started.
     pub changes: u64,
 }
 
 impl RecallSample {
-    /// Adds another core's part.
+    /// Adds the sample of another core.
     pub fn merge(&mut self, other: RecallSample) {
         self.rows.extend(other.rows);
         for (mine, theirs) in self.classes.iter_mut().zip(other.classes) {
@@ -99,9 +101,9 @@ impl RecallSample {
 /// The options of an index, with pgvector's names, defaults and ranges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Options {
-    /// Links of a node on the upper levels of the graph. The lowest level has twice as many.
+    /// The number of links per node on the upper levels of the graph. The lowest level has twice as many.
     pub m: usize,
-    /// Candidates from which the links of a new node are chosen.
+    /// The number of candidates from which the links of a new node are chosen.
     pub ef_construction: usize,
 }
 
@@ -115,7 +117,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Fails with 22023 for an unknown or invalid option.
+    /// Parses the options of an index. Fails with 22023 for an unknown or invalid option.
     pub fn of(index: &Index) -> Result<Options> {
         let mut options = Options::default();
         for (name, value) in &index.options {
@@ -154,7 +156,7 @@ fn invalid(message: String) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message)
 }
 
-/// pgvector's other access method. It gives the same index.
+/// The name of pgvector's IVFFlat access method. It creates the same index as `hnsw`.
 pub const IVFFLAT: &str = "ivfflat";
 
 pub static CONTRACT: Contract = Contract {

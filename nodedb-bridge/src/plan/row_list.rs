@@ -7,9 +7,9 @@ use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LoadRow<'a> {
     pub key: &'a [u8],
-    /// Encoded by `nodedb_types::row`.
+    /// The row, encoded by `nodedb_types::row`.
     pub row: &'a [u8],
-    /// Where it stands in what the client has sent.
+    /// The row's line number in the client's input.
     pub line: u64,
 }
 
@@ -30,10 +30,10 @@ pub struct RowList {
 }
 
 impl RowList {
-    /// Bytes that a row takes beside its key and content.
+    /// The overhead of one row in bytes, in addition to its key and content.
     pub const ENTRY_BYTES: usize = size_of::<Entry>();
 
-    /// An empty list with room for a little more than another one has.
+    /// Creates an empty list with a capacity slightly above the size of `other`.
     pub fn with_room_of(other: &RowList) -> RowList {
         // A large row says nothing about the next ones.
         let bytes = other.bytes().min(STAGE_CHUNK_BYTES_MAX);

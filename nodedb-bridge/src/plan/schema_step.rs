@@ -8,28 +8,27 @@ use nodedb_types::{Collection, CollectionId, CommitTs, Index, IndexId};
 /// One step of a schema change. A core logs it for each of its shards and answers when durable.
 #[derive(Debug, Clone)]
 pub enum SchemaStep {
-    /// Also the step that brings a new schema version of a known collection.
+    /// Creates a collection, or installs a new schema version of an existing one.
     CreateCollection(Arc<Collection>),
     DropCollection(CollectionId),
-    /// From here on writes maintain the index.
+    /// Adds an index. From this step on, writes maintain it.
     AddIndex(Arc<Index>),
-    /// Adds the rows that were there at the snapshot, in budgeted pieces; answers with progress.
+    /// Indexes the rows that existed at the snapshot, in budgeted pieces. The core replies with its progress.
     BuildIndex {
         index: IndexId,
         snapshot: CommitTs,
     },
-    /// Readers may use the index.
+    /// Makes the index available to readers.
     PublishIndex(IndexId),
     DropIndex(IndexId),
-    /// Whether writes to the collection are logged with before images and emitted as events, and
-    /// how much of the log its streams keep for reading them back, bytes. Answered when no write
-    /// without a before image can be committed any more.
+    /// Sets whether writes to the collection are logged with before images and emitted as events, and how many bytes of log
+    /// its streams retain. The core replies once no write without a before image can commit any more.
     SetEmit {
         collection: CollectionId,
         retention_bytes: Option<NonZeroU64>,
     },
-    /// Whether live queries read the collection, so that its writes are emitted as events. This step is not logged:
-    /// live queries end with the process. Writes that were under way may lack their before images.
+    /// Sets whether live queries read the collection, so that its writes are emitted as events. This step is not logged,
+    /// because live queries end with the process. Writes already in progress may lack their before images.
     Watch {
         collection: CollectionId,
         is_watched: bool,

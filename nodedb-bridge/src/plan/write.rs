@@ -13,9 +13,9 @@ use crate::plan::{OutputColumn, SetQuery};
 #[derive(Debug, Clone)]
 pub struct Get {
     pub collection: CollectionId,
-    /// Each with the shard that its bytes hash to.
+    /// The encoded keys, each with the shard that it hashes to.
     pub keys: Vec<(ShardId, Box<[u8]>)>,
-    /// Rows for which it is not true are left out.
+    /// An optional predicate. Only rows for which it is true are returned.
     pub filter: Option<Arc<dyn BatchExpression>>,
     pub output: Arc<[OutputColumn]>,
 }
@@ -31,7 +31,7 @@ pub struct GetRow {
     pub columns: Arc<[usize]>,
 }
 
-/// Writes by full key, all on one core: all of them happen or none does, in one turn.
+/// A batch of writes by full primary key, all on one core. The core applies it atomically in one turn.
 #[derive(Debug, Clone)]
 pub struct WriteBatch {
     pub collection: CollectionId,
@@ -49,7 +49,8 @@ pub struct RowWrite {
 }
 
 impl RowWrite {
-    /// Whether what becomes of it depends on the row that is there, beyond that there must be none.
+    /// Whether the outcome of the write depends on the existing row. The check of a plain insert for a duplicate key does
+    /// not count.
     pub fn reads(&self) -> bool {
         match &self.action {
             RowAction::Insert { on_conflict, .. } => !matches!(on_conflict, OnConflict::Fail),
@@ -61,7 +62,7 @@ impl RowWrite {
 
 #[derive(Debug, Clone)]
 pub enum RowAction {
-    /// `row`: encoded by `nodedb_types::row`.
+    /// Inserts `row`, which is encoded by `nodedb_types::row`.
     Insert {
         row: Box<[u8]>,
         on_conflict: OnConflict,
@@ -74,7 +75,7 @@ pub enum RowAction {
 
 #[derive(Debug, Clone)]
 pub enum OnConflict {
-    /// 23505.
+    /// Fails with 23505 (unique violation).
     Fail,
     Nothing,
     Rewrite(Arc<dyn RowRewrite>),
@@ -89,9 +90,11 @@ pub type CommandNumber = u32;
 pub struct TransactionRef {
     pub txn: TxnId,
     pub command: CommandNumber,
-    /// The number under which the statement reads. It is lower than `command` if routines have run statements since.
+    /// The command number at which the statement reads. It is lower than `command` if routines have run nested statements
+    /// since the statement began.
     pub first: CommandNumber,
-    /// Numbers that savepoints and cursors refer to, ascending: what statements with them see is kept.
+    /// The command numbers of savepoints and cursors, in ascending order. The row versions that are visible at these
+    /// numbers are kept.
     pub points: Arc<[CommandNumber]>,
     /// The transaction reads at one snapshot. A row that was changed after it cannot be written
     /// (40001).
@@ -100,30 +103,30 @@ pub struct TransactionRef {
     pub lock_timeout_ns: Option<u64>,
 }
 
-/// Takes back what statements of an open transaction from this number on have written.
+/// A request to roll back the writes of an open transaction, from the statement `from` on.
 #[derive(Debug, Clone, Copy)]
 pub struct Undo {
     pub txn: TxnId,
     pub from: CommandNumber,
-    /// Rows that they have locked stay locked: the statement is run again.
+    /// Whether the rows that the undone statements have locked stay locked, because the statement will be retried.
     pub keeps_locks: bool,
 }
 
-/// How firmly a transaction holds a row that it does not write, from the weakest to the strongest.
+/// The mode in which a transaction locks a row without writing it. The variants go from weakest to strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lock {
-    /// The row stays, with its key.
+    /// Other transactions cannot delete the row or change its key.
     KeyShare,
-    /// It stays as it is.
+    /// Other transactions cannot change the row.
     Share,
-    /// Nobody else changes it.
+    /// Other transactions cannot change the row, and can lock it only with `KeyShare`.
     NoKeyUpdate,
-    /// Nobody else locks it in any way.
+    /// Other transactions cannot lock the row in any mode.
     Update,
 }
 
 impl Lock {
-    /// Whether two transactions can hold a row like this at one time.
+    /// Whether two transactions can hold these two lock modes on one row at the same time.
     pub fn goes_with(self, other: Lock) -> bool {
         let (weaker, stronger) = (self.min(other), self.max(other));
         match weaker {
@@ -134,16 +137,16 @@ impl Lock {
     }
 }
 
-/// What happens at a row that another transaction holds.
+/// The action to take when another transaction has locked the row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockWaiting {
     Wait,
-    /// 55P03.
+    /// Fails with 55P03 instead of waiting.
     Fail,
     Skip,
 }
 
-/// Locks rows as they were read, all on one core, for an open transaction.
+/// A request to lock rows that an open transaction has read, all on one core.
 #[derive(Debug, Clone)]
 pub struct LockRows {
     pub collection: CollectionId,
@@ -156,32 +159,32 @@ pub struct LockRows {
 pub struct LockRow {
     pub shard: ShardId,
     pub key: Box<[u8]>,
-    /// Which version of it; `None` for whatever there is.
+    /// The row id and version that were read. `None` locks the current version, whichever it is.
     pub read: Option<(Surrogate, CommitTs)>,
 }
 
-/// What has become of a row that was to be locked.
+/// The result of trying to lock one row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Locked {
     Held,
-    /// Somebody else holds it.
+    /// The row was skipped, because another transaction has locked it.
     Skipped,
-    /// It is held, and is another version than the one that was read: the query is to be run again. Or
-    /// there is none.
+    /// The row no longer exists, or it is now locked but has changed since it was read. After a change the query must run
+    /// again.
     Changed,
 }
 
 /// A transaction that waits for the lock of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LockWait {
-    /// Another one for each wait on a core.
+    /// The id of the wait, unique on its core.
     pub id: u64,
     pub waiter: TxnId,
     pub holder: TxnId,
 }
 
-/// A chunk of a statement's new rows for one core. Staged rows have no timestamp and are invisible.
-/// Those of an open transaction are locked at once; for the others nobody waits.
+/// A chunk of a statement's new rows for one core. Staged rows have no timestamp and are invisible. The rows of an open
+/// transaction are locked at once. Other staged rows block nobody.
 #[derive(Debug, Clone)]
 pub struct StageRows {
     pub txn: TxnId,
@@ -198,12 +201,12 @@ pub struct StagedRow {
     pub row: Option<Box<[u8]>>,
 }
 
-/// What Prepare must find, or it votes no.
+/// The state that Prepare requires of a staged row's key. Otherwise the core votes no.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expected {
-    /// No row with this key; else 23505.
+    /// No row may have this key. Otherwise Prepare fails with 23505.
     Absent,
-    /// The newest version is the one that was read; else 40001 with retry.
+    /// The newest version must be the one that was read. Otherwise Prepare fails with a retryable 40001.
     Version {
         surrogate: Surrogate,
         version: CommitTs,
@@ -215,13 +218,13 @@ pub enum Expected {
 #[derive(Debug, Clone)]
 pub struct LoadRows {
     pub collection: CollectionId,
-    /// The table that failures name.
+    /// The table name to use in error messages.
     pub relation: Arc<str>,
-    /// Each shard once.
+    /// The rows, grouped by shard. Each shard occurs at most once.
     pub shards: Vec<(ShardId, RowList)>,
 }
 
-/// Says in which line of a COPY something is wrong.
+/// Adds the table and the line number of a `COPY` to the detail of an error.
 pub fn at_line(failure: Failure, collection: &str, line: u64) -> Failure {
     let place = format!("COPY {collection}, line {line}");
     let detail = match failure.detail() {
@@ -231,26 +234,29 @@ pub fn at_line(failure: Failure, collection: &str, line: u64) -> Failure {
     failure.with_detail(detail)
 }
 
-/// Check, lock keys, log, flush, vote. Voting no discards what was staged there.
+/// The first phase of two-phase commit. The core checks the staged rows, locks their keys, logs them, flushes the log and
+/// votes. A vote of no discards the rows staged on that core.
 #[derive(Debug, Clone)]
 pub struct Prepare {
     pub txn: TxnId,
     /// Every shard of the transaction; the lowest holds the decision.
     pub participants: Arc<[ShardId]>,
-    /// No other core takes part, or all others have voted: an open transaction whose rows fit one frame is
-    /// committed by this, and the frame has the decision for the others. Only for the core with the lowest
-    /// shard. Fails with 40003 when it is not known whether the frame became durable.
+    /// Whether this request may also commit, because no other core takes part or all others have voted. An open transaction
+    /// whose rows fit into one WAL frame then commits, and that frame records the decision for the other cores.
+    ///
+    /// It is set only for the core with the lowest shard. The request fails with 40003 if it is unknown whether the frame
+    /// became durable.
     pub may_commit: bool,
 }
 
-/// Asks a core, between the votes and the decision, whether what a serializable transaction has read is
-/// still so at its commit timestamp, the statement's snapshot. Fails with 40001 when it is not.
+/// Asks a core to check that the reads of a serializable transaction are still valid at its commit timestamp, which is the
+/// statement's snapshot. It is sent between the votes and the decision. Fails with 40001 if the data has changed.
 #[derive(Debug, Clone)]
 pub struct Validate {
     pub txn: TxnId,
-    /// The snapshot at which it has read.
+    /// The snapshot at which the transaction has read.
     pub since: CommitTs,
-    /// What it has read: the rows of each query's set.
+    /// The transaction's read set: the rows that each of these queries selects.
     pub reads: Arc<[Arc<SetQuery>]>,
 }
 
@@ -260,7 +266,7 @@ pub struct CommitDecision {
     pub txn: TxnId,
     pub commit_ts: CommitTs,
     pub participants: Arc<[ShardId]>,
-    /// What the cores have logged of it under numbers of its own.
+    /// The separate ids under which the cores have logged chunks of the transaction.
     pub chunks: Arc<[TxnId]>,
 }
 

@@ -51,7 +51,7 @@ impl ReplyMemory {
 }
 
 impl Meter {
-    /// Counts the rows of a frame, if it has any.
+    /// Charges the memory of a frame's rows to the role's share, if the frame is a batch.
     pub(super) fn count(&self, frame: &Frame) -> Option<Loan> {
         match frame {
             Frame::Batch(batch) => Some(self.share.lend(batch.get_array_memory_size())),

@@ -19,7 +19,8 @@ use crate::event::LowMark;
 use crate::set_aside::SetAsideList;
 use crate::wake::Wake;
 
-/// From the Raft thread to a core, in the order of the Raft log. `index` is the entry's.
+/// A message from the Raft thread to a core. Messages arrive in the order of the Raft log, and `index` is the index of the
+/// log entry.
 #[derive(Clone, Debug)]
 pub enum Delivery {
     /// Committed WAL records of any shards, one after the other. After a restart, some are in the WAL already.
@@ -32,7 +33,7 @@ pub enum Delivery {
     Check { index: u64 },
 }
 
-/// From a core to the Raft thread.
+/// A message from a core to the Raft thread.
 #[derive(Debug)]
 pub enum FromCore {
     /// The records of one append. They are committed together or not at all.
@@ -46,32 +47,32 @@ pub enum FromCore {
 pub struct Digest {
     pub shard: ShardId,
     pub collection: CollectionId,
-    /// Of the shard's last record.
+    /// The LSN of the shard's last record.
     pub lsn: Lsn,
     pub rows: u64,
     /// The sum of a hash of each row's id, key and values.
     pub hash: u64,
 }
 
-/// What one core publishes. Only that core writes it.
+/// The replication progress that one core publishes. Only that core writes it.
 #[derive(Debug)]
 pub struct CoreProgress {
     /// The last delivered entry that is durable in the core's WAL and applied.
     pub applied: AtomicU64,
-    /// The first entry that must be delivered again after a restart although it is applied, or `u64::MAX`. It has the
-    /// decision of a transaction whose outcome the core has not logged. It is stored before `applied`.
+    /// The first Raft entry that is already applied but must be delivered again after a restart, or `u64::MAX`. That entry
+    /// holds the decision of a transaction whose outcome the core has not logged. This field is stored before `applied`.
     pub needed_from: AtomicU64,
     /// When the flush in flight began, in monotonic nanoseconds; 0 without one.
     pub flushing_since_ns: AtomicU64,
     pub is_disk_full: AtomicBool,
-    /// The core has resolved what earlier tenures left open, and takes writes.
+    /// Whether the core accepts writes. It first resolves the transactions that earlier tenures left open.
     pub is_promoted: AtomicBool,
 }
 
 /// System collections whose changes a follower notes.
 const NOTED_COLLECTIONS: usize = 64;
 
-/// Shared by the cores, the listeners and the Raft thread.
+/// The replication state that the cores, the listeners and the Raft thread share.
 pub struct Replica {
     pub cores: Box<[CoreProgress]>,
     pub set_aside: Arc<SetAsideList>,
@@ -109,7 +110,7 @@ impl Replica {
         self.cores.iter().all(is_promoted)
     }
 
-    /// A follower has applied a commit to a collection.
+    /// Records that this follower has applied a commit to a collection.
     pub fn note_changed(&self, collection: CollectionId, commit_ts: CommitTs) {
         if let Some(changed) = self.changed.get(collection.0 as usize) {
             changed.fetch_max(commit_ts.0, Ordering::SeqCst);
@@ -122,7 +123,7 @@ impl Replica {
     }
 }
 
-/// What a core holds.
+/// One core's ends of the rings to and from the Raft thread.
 pub struct ReplicaEnds {
     pub deliveries: rtrb::Consumer<Delivery>,
     pub proposals: rtrb::Producer<FromCore>,
@@ -131,7 +132,7 @@ pub struct ReplicaEnds {
     pub replica: Arc<Replica>,
 }
 
-/// What the Raft thread holds. The vectors are by core.
+/// The Raft thread's ends of the rings to and from the cores. The vectors are indexed by core.
 pub struct RaftEnds {
     pub deliveries: Vec<rtrb::Producer<Delivery>>,
     pub proposals: Vec<rtrb::Consumer<FromCore>>,
@@ -200,17 +201,17 @@ pub struct NodeInfo {
     pub id: u64,
     /// `leader`, `follower` or `learner`.
     pub role: &'static str,
-    /// Where the other nodes reach it.
+    /// The address at which the other nodes reach this node.
     pub peer: String,
-    /// Where clients reach it. `None` until it has answered.
+    /// The address at which PostgreSQL clients reach the node. `None` until the node has answered.
     pub pg: Option<String>,
     pub http: Option<String>,
     pub native: Option<String>,
-    /// Committed entries of the Raft log that it had not applied when it last answered.
+    /// The number of committed Raft entries that the node had not applied when it last answered.
     pub lag_entries: Option<u64>,
-    /// The same in seconds of the leader's clock.
+    /// The node's replication lag when it last answered, in seconds of the leader's clock.
     pub lag_seconds: Option<f64>,
-    /// Why it cannot lead, or that it does not answer.
+    /// The reason why the node cannot lead, or a note that it does not answer.
     pub problem: Option<String>,
     pub version: Option<String>,
 }
@@ -219,7 +220,7 @@ pub struct NodeInfo {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Difference {
     pub node: u64,
-    /// `None` if the node could not be compared.
+    /// The collection and the shard that differ. `None` if the node could not be compared.
     pub place: Option<(CollectionId, ShardId)>,
     pub problem: String,
 }

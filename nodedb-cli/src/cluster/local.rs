@@ -81,7 +81,7 @@ impl Process {
         })
     }
 
-    /// A value of its first line, such as that of `pg`.
+    /// Returns the value of a field, such as `pg`, from the first line that the node has printed.
     pub fn get(&self, name: &str) -> &str {
         let mut pairs = self
             .ready
@@ -92,7 +92,7 @@ impl Process {
             .map_or("", |(_, value)| value)
     }
 
-    /// Ends it as a crash would.
+    /// Kills the process, which simulates a crash.
     pub fn kill(&mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;

@@ -26,7 +26,7 @@ struct Hit<'a> {
     facts: Vec<Value>,
 }
 
-/// Returns the number of embeddings for which it has compared the answers.
+/// Compares the server's answers with answers that are computed locally. Returns the number of query embeddings compared.
 pub async fn compare(client: &Client, queries: &[Query]) -> Result<usize> {
     let packages = ask(client, PACKAGES, &[]).await?;
     let depends = ask(client, DEPENDS, &[]).await?;

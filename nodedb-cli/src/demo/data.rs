@@ -64,7 +64,7 @@ const AFTER_LOADING: [&str; 16] = [
      SOURCE KEY (from_name) REFERENCES packages (name) DESTINATION KEY (to_name) REFERENCES packages (name))",
 ];
 
-/// What the question must find for a package: its stars, downloads, crashes and coverage.
+/// Returns the synthetic values that the demo query must find for a package: its stars, downloads, crashes and coverage.
 pub fn made_up(id: i64) -> [Value; 4] {
     let coverage = |release: i64| 50 + id * release % 47;
     [
@@ -154,7 +154,7 @@ async fn is_complete(client: &Client, packages: i64) -> bool {
         .any(|row| row.values() == [Value::Int8(packages)])
 }
 
-/// The texts that can be asked for; at least one.
+/// Returns the search texts that the demo can use, with their embeddings. There is at least one.
 pub fn queries(full: Option<&Path>) -> Result<Vec<Query>> {
     let mut queries = read_queries(Bytes::from_static(QUERIES))?;
     if let Some(folder) = full.filter(|folder| folder.join("queries.parquet").exists()) {

@@ -11,7 +11,7 @@ use nodedb_server::cluster;
 use super::{PATIENCE, QUESTION, ask, data, first_text};
 use crate::cluster::local::{self, Options};
 
-/// `dir` holds the nodes' folders. The other arguments are those of [`super::run`].
+/// Runs the failover demo on three nodes, whose folders are in `dir`. The other arguments are those of [`super::run`].
 pub async fn run(dir: &Path, full: Option<&Path>, check: bool) -> Result<()> {
     let mut out = io::stdout();
     let mut nodes = local::start(&Options {

@@ -82,7 +82,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("clock source", clock_source),
 ];
 
-/// Fails with exit code 1 if a check finds an error. Warnings do not count.
+/// Runs all checks and prints their findings. The exit code is 1 if a check finds an error. Warnings do not affect it.
 pub fn run(settings: &Settings) -> Result<Exit> {
     let (config, mut out) = (settings.load()?, io::stdout());
     let mut levels = Vec::new();

@@ -59,7 +59,8 @@ const POLICIES: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.re
      JOIN pg_namespace n ON n.oid = c.relnamespace LEFT JOIN pg_roles r ON r.oid = ANY (p.polroles) \
      ORDER BY c.oid, p.polname, r.rolname";
 
-/// Writes what comes behind all objects. `has`: whether the dump has a relation.
+/// Writes the statements for row security, auditing, owners and privileges, which follow all objects. `has` tells whether
+/// the dump contains a relation.
 pub async fn write(
     client: &Client,
     dump: &Dump,
@@ -145,7 +146,7 @@ fn write_routine(routine: &Row, dump: &Dump, out: &mut Script) -> Result<()> {
     On::whole(kind, object.to_owned()).write(&known, owner, routine.field(3), out)
 }
 
-/// `object`: `MODEL` and its name.
+/// Writes the owner and the privileges of a model. `object` is the word `MODEL` followed by the model's name.
 pub fn write_model(
     object: String,
     owner: &str,
@@ -163,7 +164,8 @@ pub fn write_model(
     On::whole(ObjectKind::Model, object).write(&known, owner, acl, out)
 }
 
-/// A condition that `is_foreign` becomes `false`. Leaving out a restrictive policy would show more rows.
+/// Writes the row policies. A condition for which `is_foreign` is true is replaced by `false`, because leaving out a
+/// restrictive policy would expose more rows.
 pub async fn write_policies(
     client: &Client,
     has: impl Fn(&str) -> bool,

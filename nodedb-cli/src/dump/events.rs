@@ -27,12 +27,13 @@ const PAUSED_GROUPS: &str = "SELECT quote_ident(name) FROM pg_catalog.ndb_consum
 const PAUSED_WEBHOOKS: &str =
     "SELECT name FROM pg_catalog.ndb_consumers WHERE kind = 'webhook' AND state = 'paused'";
 
-/// The statements that follow the rows of tables, and those that follow all other definitions.
+/// The statements of a dump for topics and consumers. Those for topics follow the table rows, and those for consumers
+/// follow all other definitions.
 #[derive(Default)]
 pub struct Events {
     pub topics: Script,
     pub consumers: Script,
-    /// Follows the consumers, whose positions may be those of expired messages.
+    /// The statements that set retention. They follow the consumers, whose positions may point to expired messages.
     pub retention: Script,
 }
 

@@ -29,7 +29,8 @@ pub struct Models {
     pub embeddings: Script,
 }
 
-/// Only a superuser can read the keys. For other roles the columns become plain ones.
+/// Reads the statements for the models and their `EMBED` clauses. Only a superuser can read the API keys. For other roles
+/// the models are left out, and their columns become plain columns.
 pub async fn read(client: &Client, dump: &Dump) -> Result<Models> {
     let mut out = Models::default();
     if dump.postgres {

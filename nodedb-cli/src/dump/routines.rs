@@ -17,7 +17,7 @@ const DEPENDENCIES: &str = "SELECT proid, refid, refid IN (SELECT indexrelid FRO
      FROM pg_catalog.ndb_routine_dependencies";
 
 pub struct Routines {
-    /// Those that are not written yet.
+    /// The routines that are not written to the dump yet.
     waiting: Vec<Row>,
     dependencies: Vec<Row>,
     /// OIDs of tables, views and routines.
@@ -50,7 +50,8 @@ impl Routines {
         })
     }
 
-    /// Pairs of an OID and one that it must follow, for routines and for `views`: their OIDs with their queries.
+    /// Returns the dependencies of the routines and of `views`, as pairs of an OID and the OID that it must follow. Each
+    /// view is given by its OID and its query.
     pub fn edges<'v>(&self, views: impl Iterator<Item = (&'v str, &'v str)>) -> Vec<Row> {
         let mut edges = self.dependencies.clone();
         for (view, query) in views {
@@ -72,13 +73,14 @@ impl Routines {
             .any(|edge| edge.text(1) == relation)
     }
 
-    /// Writes those that have only waited for this table or view.
+    /// Notes that a table or view is written, and writes the routines that were waiting only for it.
     pub fn after(&mut self, relation: &str, out: &mut Script) -> Result<()> {
         self.written.insert(relation.to_owned());
         self.write_ready(out)
     }
 
-    /// Writes those that have only waited for the histories, periods and indexes of tables.
+    /// Notes that the histories, periods and indexes of tables are written, and writes the routines that were waiting only
+    /// for them.
     pub fn after_indexes(&mut self, out: &mut Script) -> Result<()> {
         self.has_indexes = true;
         self.write_ready(out)
@@ -123,7 +125,7 @@ impl Routines {
         })
     }
 
-    /// The names of those that could not be written, because they require what the dump leaves out.
+    /// The names of the routines that could not be written, because they depend on objects that the dump leaves out.
     pub fn left_out(&self) -> impl Iterator<Item = &str> {
         self.waiting.iter().map(|routine| routine.text(2))
     }

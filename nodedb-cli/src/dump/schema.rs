@@ -25,26 +25,28 @@ const FOREIGN_TYPES: [&str; 7] = [
 pub struct Table {
     /// Another one after the table was emptied or rebuilt.
     oid: String,
-    /// With its schema, as SQL reads it.
+    /// The table's schema-qualified name, quoted for SQL.
     pub name: String,
     pub columns: Vec<String>,
     /// The columns that are computed when the rows are loaded.
     pub generated: Vec<String>,
-    /// It has a column of type `regclass` or its like. Its rows are loaded when the objects that they can name exist.
+    /// Whether the table has a column of type `regclass` or a similar type. Its rows are then loaded after the objects that
+    /// they can name are created.
     pub has_names: bool,
 }
 
-/// What comes before the rows and after them.
+/// The schema statements of a dump, divided into those before the rows and those after them.
 #[derive(PartialEq)]
 pub struct Schema {
     pub before: Script,
     pub tables: Vec<Table>,
-    /// With their schema, as SQL reads them.
+    /// The schema-qualified names of the sequences, quoted for SQL.
     pub sequences: Vec<String>,
     /// The views and indexes, and the routines that need them.
     pub derived: Script,
     pub after: Script,
-    /// Sets the retention of time series. It would delete an expired row before a foreign key protects it.
+    /// The statements that set the retention of time series. If they ran earlier, an expired row could be deleted before a
+    /// foreign key protects it.
     pub retention: Script,
 }
 
@@ -396,7 +398,7 @@ impl Definitions {
         }
     }
 
-    /// Those that no identity column makes.
+    /// Writes `CREATE SEQUENCE` for each sequence that does not belong to an identity column.
     fn write_sequences(&self, out: &mut Script) -> Result<()> {
         for sequence in self.sequences.iter().filter(|s| s.text(10) != "i") {
             let (name, data_type) = (sequence.text(0), sequence.text(1));
@@ -804,8 +806,8 @@ fn sort_views(columns: &mut [Row], dependencies: &[Row]) {
     columns.sort_by_key(|column| depths.get(column.text(4)).copied());
 }
 
-/// A constraint without the second pair of parentheses that `pg_get_constraintdef` puts around every
-/// condition: a condition would get another one each time that it is dumped and loaded.
+/// Removes the extra pair of parentheses that `pg_get_constraintdef` puts around a `CHECK` condition. Otherwise the
+/// condition would gain a pair with each dump and load.
 pub(super) fn plain(constraint: &str) -> String {
     let inner = constraint.strip_prefix("CHECK ((");
     match inner.and_then(|inner| inner.strip_suffix("))")) {

@@ -34,7 +34,8 @@ pub(super) fn initial(dump: &Dump) -> Result<Script> {
     Ok(out)
 }
 
-/// Surrounds statements so that they search `public`, but fail if they use an object of a role that owns nothing in the dump.
+/// Wraps statements so that they run with `public` in the search path. They fail if they use an object of a role that owns
+/// nothing in the dump.
 pub(super) async fn with_public(
     client: &Client,
     dump: &Dump,

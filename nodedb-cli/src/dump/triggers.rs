@@ -13,14 +13,14 @@ const TRIGGERS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.re
      FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
      ORDER BY 7, cardinality(partition_ancestors(c.oid)), 1, 2";
 
-/// The OID of the view and the definition of each `INSTEAD OF` trigger. It follows its view at once, because the unquoted body
-/// of a routine may write the view.
+/// A query for each `INSTEAD OF` trigger's definition and the OID of its view. Such a trigger is dumped right after its
+/// view, because the unquoted body of a routine may write to the view.
 pub const INSTEAD: &str = "SELECT tgrelid, pg_get_triggerdef(oid) FROM pg_trigger WHERE (tgtype & 64) <> 0 ORDER BY tgname";
 
-/// `is_dumped`: whether the dump has the relation of this name.
+/// Writes the ordinary triggers to `early`. `is_dumped` tells whether the dump contains a relation.
 ///
-/// Returns the statements of the async triggers, which must follow all owners and grants. Such a trigger runs by itself
-/// as the owner of its table, so it is created only together with that owner, never for the role that loads.
+/// Returns the statements of the async triggers, which must follow all owners and grants. An async trigger runs on its own
+/// as the owner of its table. So it is created only together with that owner, never for the role that loads the dump.
 pub async fn write(
     client: &Client,
     dump: &Dump,

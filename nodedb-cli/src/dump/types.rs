@@ -22,15 +22,15 @@ const ATTRIBUTES: &str = "SELECT c.reltype, quote_ident(a.attname) || ' ' || for
 const CHECKS: &str = "SELECT contypid, quote_ident(conname), pg_get_constraintdef(oid) FROM pg_constraint \
      WHERE contypid <> 0 ORDER BY contypid, conname";
 
-/// The statements about types.
+/// The statements of a dump for enums, composite types and domains.
 #[derive(Default)]
 pub struct Types {
-    /// They come before the tables.
+    /// The statements that create the types. They come before the tables.
     pub definitions: Script,
     /// The defaults and constraints of domains, which can name any type, function or relation. Each has its expression, and
     /// the statement that adds it.
     pub constraints: Vec<(String, String)>,
-    /// They come after the roles.
+    /// The statements that set the owners of the types. They come after the roles.
     pub owners: Script,
 }
 

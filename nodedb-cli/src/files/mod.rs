@@ -175,7 +175,7 @@ fn places(columns: &Columns, wanted: &[usize], of_file: &[String]) -> Result<Vec
     wanted.iter().map(place).collect()
 }
 
-/// The same failure with the name of the file.
+/// Returns a copy of `failure` with the file's path before its message.
 fn in_file(path: &Path, failure: &Failure) -> Failure {
     let message = format!("{}: {}", path.display(), failure.message());
     let named = Failure::new(failure.code(), message);

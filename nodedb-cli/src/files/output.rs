@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use nodedb_types::{Failure, Result, SqlState};
 
-/// The names of a file that is being written. Dropping it removes the file, unless it is published.
+/// The temporary and final names of a file that is being written. Dropping this removes the file, unless it was published.
 pub(super) struct Output {
     pub(super) path: PathBuf,
     unfinished: PathBuf,

@@ -89,7 +89,7 @@ fn unread(error: &dyn std::fmt::Display) -> Failure {
     Failure::new(SqlState::DataCorrupted, format!("cannot be read: {error}"))
 }
 
-/// What the files that were seen say of their columns and rows.
+/// The column names, column types and row count of the Parquet files that were inspected so far.
 #[derive(Default)]
 pub(super) struct Survey {
     names: Vec<String>,
@@ -144,7 +144,8 @@ fn common_type(a: DataType, b: DataType) -> Option<DataType> {
     wider(a, b).or_else(|| wider(b, a))
 }
 
-/// The wanted columns, by their positions in `columns`. No other column is decoded.
+/// Reads the `wanted` columns of a Parquet file, which are given by their positions in `columns`. No other column is
+/// decoded.
 pub(super) fn read(
     file: File,
     columns: &Columns,
@@ -196,7 +197,7 @@ pub(super) fn read(
     })))
 }
 
-/// A file that is being written, under another name until it is whole.
+/// A writer for a Parquet file. The file has a temporary name until it is complete.
 pub(super) struct Writer {
     writer: Option<ArrowWriter<File>>,
     types: Vec<DataType>,

@@ -122,7 +122,8 @@ struct Batch {
 }
 
 impl<'a> Loader<'a> {
-    /// `names`: the source's columns. `total`: rows expected, if known.
+    /// Creates a loader for a collection. `names` are the source's columns, and `total` is the expected number of rows, if
+    /// known.
     pub async fn new(
         client: &'a Client,
         collection: &str,
@@ -372,7 +373,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Sends what is left; gives the number of rows committed.
+    /// Sends the remaining rows and returns the number of rows committed.
     pub async fn finish(mut self) -> Result<u64> {
         self.wait_for_batch().await?;
         self.bar.finish_and_clear();

@@ -85,7 +85,8 @@ fn in_micros(field: &FieldRef, is_int96: &mut dyn Iterator<Item = bool>) -> Fiel
     Arc::new(Field::clone(field).with_data_type(data_type))
 }
 
-/// The names of a file's columns with their types; `None` for one of which the file says that it has only NULLs.
+/// Returns the names and types of a Parquet file's columns. The type is `None` if the file says that the column has only
+/// NULLs.
 pub fn columns<R>(builder: &Builder<R>) -> Vec<(String, Option<DataType>)>
 where
     R: ChunkReader + 'static,
@@ -132,14 +133,14 @@ fn type_of(arrow: &Arrow) -> DataType {
     }
 }
 
-/// What becomes of a time with nanoseconds, which no type here has. As text it keeps them.
+/// The handling of timestamps with nanoseconds, which no SQL type here can store. A conversion to text keeps them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Nanoseconds {
     Refused,
     Truncated,
 }
 
-/// A cell as a value of the type `to`.
+/// Converts one cell of an Arrow array to a value of the type `to`.
 pub fn read(array: &dyn Array, row: usize, to: &DataType, nanos: Nanoseconds) -> Result<Value> {
     if *array.data_type() == Arrow::Null || array.is_null(row) {
         return Ok(Value::Null);
@@ -330,8 +331,8 @@ fn write_json(array: &dyn Array, row: usize, out: &mut String) -> Result<()> {
     Ok(())
 }
 
-/// A value as a column stores it. Text is cast; of other values nothing may be lost that a cast of their text would
-/// keep or refuse.
+/// Converts a value to the column type `to`. Text is cast. Any other value is refused if the conversion would lose
+/// something that a cast of its text would keep or refuse.
 pub(super) fn exact(value: Value, to: &DataType) -> Result<Value> {
     let shown = |value: &Value| {
         let mut shown = String::new();

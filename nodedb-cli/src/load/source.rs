@@ -17,7 +17,7 @@ use super::{csv, ndjson, npy, parquet};
 pub enum FileFormat {
     /// Fields between commas, a header first
     Csv,
-    /// The same with tabs
+    /// Fields between tabs, a header first
     Tsv,
     /// A JSON object per line
     #[value(alias = "jsonl")]
@@ -27,7 +27,7 @@ pub enum FileFormat {
     Npy,
 }
 
-/// The format by the name's ending, and whether the file is compressed.
+/// Returns the format that the file's extension implies, and whether the file is compressed.
 pub fn by_ending(path: &Path) -> Result<(Option<FileFormat>, bool)> {
     let name = path.file_name().and_then(|n| n.to_str()).unwrap_or("");
     let lower = name.to_ascii_lowercase();
@@ -52,7 +52,7 @@ pub fn by_ending(path: &Path) -> Result<(Option<FileFormat>, bool)> {
     Ok((format, compressed))
 }
 
-/// Loads a file, or standard input where its name is `-`; gives the number of rows committed.
+/// Loads a file, or standard input if `path` is `-`. Returns the number of rows committed.
 pub async fn file(
     client: &Client,
     path: &Path,
@@ -103,7 +103,7 @@ pub async fn file(
     }
 }
 
-/// An error of a file's text, without its SQLSTATE.
+/// Converts a failure in a file's content to an error without the SQLSTATE.
 pub fn plain(failure: Failure) -> anyhow::Error {
     anyhow!("{}", failure.message())
 }

@@ -9,19 +9,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Exit code of a program that SIGINT has ended, as shells give it.
+/// The exit code that shells report for a program that SIGINT has ended.
 pub const INTERRUPTED: u8 = 130;
 /// How long the statement under way is waited for.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Shared by the import and its signal handler.
+/// The progress of an import, which it shares with its signal handler.
 #[derive(Default)]
 pub struct Progress {
     committed: AtomicU64,
     stopped: AtomicBool,
 }
 
-/// The import was interrupted after so many rows were committed.
+/// The error of an interrupted import, with the number of rows that were committed.
 #[derive(Debug)]
 pub struct Interrupted {
     committed: u64,
@@ -35,7 +35,7 @@ impl fmt::Display for Interrupted {
 
 impl std::error::Error for Interrupted {}
 
-/// `1 row was`, `2 rows were`.
+/// Formats a row count with its verb, as in `1 row was` or `2 rows were`.
 pub fn rows_were(rows: u64) -> String {
     match rows {
         1 => "1 row was".to_owned(),
@@ -48,7 +48,7 @@ impl Progress {
         self.committed.fetch_add(rows, Ordering::Relaxed);
     }
 
-    /// Fails once the import is to stop.
+    /// Fails if the import was told to stop.
     pub(super) fn check(&self) -> Result<(), Interrupted> {
         match self.stopped.load(Ordering::Relaxed) {
             true => Err(self.interrupted()),
@@ -56,14 +56,14 @@ impl Progress {
         }
     }
 
-    /// What to say of an import that was interrupted, as far as it came.
+    /// Returns the error for an interrupted import, with the number of rows committed so far.
     pub fn interrupted(&self) -> Interrupted {
         Interrupted {
             committed: self.committed.load(Ordering::Relaxed),
         }
     }
 
-    /// Waits for SIGINT and has the import stop.
+    /// Waits for SIGINT and then tells the import to stop.
     pub async fn watch(self: Arc<Progress>) {
         if tokio::signal::ctrl_c().await.is_err() {
             return;

@@ -35,20 +35,20 @@ pub enum Expanded {
     #[default]
     Off,
     On,
-    /// When the table is wider than the terminal.
+    /// Uses one block per row only if the table is wider than the terminal.
     Auto,
 }
 
-/// The default shows everything as it is.
+/// The display options of a result table. The default shows everything unchanged.
 #[derive(Clone, Debug, Default)]
 pub struct Layout {
-    /// Columns of the terminal; `None` for other outputs.
+    /// The width of the terminal in columns. `None` for other outputs.
     pub width: Option<usize>,
-    /// Values are whole on a terminal too.
+    /// Whether values are shown in full even on a terminal.
     pub keeps_values: bool,
     pub rows_max: Option<usize>,
     pub expanded: Expanded,
-    /// What NULL looks like.
+    /// The text that is shown for NULL.
     pub null: String,
 }
 
@@ -114,7 +114,7 @@ impl Grid {
         }
     }
 
-    /// The text, with a line end. `has_count`: a last line says how many rows there are.
+    /// Returns the rendered table, ending with a newline. With `has_count`, the last line gives the number of rows.
     pub fn finish(mut self, has_count: bool) -> String {
         let first = self.head.len();
         let tail: Vec<_> = self.tail.iter().map(|row| self.cells(row)).collect();

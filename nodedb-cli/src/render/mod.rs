@@ -33,7 +33,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// Whether it is made for people. The other formats carry only rows.
+    /// Whether the format is a table for people to read. The other formats carry only rows.
     pub fn is_table(self) -> bool {
         matches!(self, Format::Table | Format::Vertical)
     }
@@ -61,7 +61,7 @@ pub fn header(format: Format, columns: &Columns) -> Option<String> {
     }
 }
 
-/// A row in any format but a table, without a line end. `style` is that of the session.
+/// Formats a row in any format but a table, without a newline. `style` is the session's output style for values.
 pub fn line(format: Format, row: &Row, style: &Style) -> String {
     match format {
         Format::Json | Format::Ndjson => object(row, style),
@@ -140,7 +140,7 @@ pub fn table(out: &mut dyn Write, columns: &Columns, rows: &[Row]) -> io::Result
     out.write_all(grid.finish(true).as_bytes())
 }
 
-/// The text with escapes for the control characters other than line feeds, so that data cannot command a terminal.
+/// Escapes all control characters except line feeds, so that data cannot send commands to a terminal.
 pub fn printable(text: &str) -> Cow<'_, str> {
     if !text.contains(|c: char| c.is_control() && c != '\n') {
         return Cow::Borrowed(text);

@@ -21,12 +21,12 @@ use crate::render::{self, Format};
 const WATCH_PAUSE: Duration = Duration::from_secs(2);
 
 pub struct Command {
-    /// The first is shown in the help.
+    /// The names of the command. The help shows the first one.
     pub names: &'static [&'static str],
     pub arguments: &'static str,
     pub help: &'static str,
     action: Action,
-    /// What completes its first argument.
+    /// The kind of completion for the command's first argument.
     pub(super) completion: Argument,
 }
 
@@ -133,12 +133,12 @@ pub static COMMANDS: &[Command] = &[
     row(&["\\q", "\\quit", ".quit", ".exit"], "", Action::Quit, Argument::Nothing, "quit"),
 ];
 
-/// What is said below the commands.
+/// The note that the help prints below the list of commands.
 pub const NOTE: &str = "\
 Statements end with a semicolon. In a pattern, * is any text and ? any character.
 After a listing's name, + adds details and S adds the objects of the system.";
 
-/// The command of a name. That of a listing may end with `S` and `+`.
+/// Looks up a command by name. The name of a listing command may end with the modifiers `S` and `+`.
 pub(super) fn find(name: &str) -> Option<(&'static Command, Modifiers)> {
     let named = |name: &str| COMMANDS.iter().find(|c| c.names.contains(&name));
     if let Some(command) = named(name) {
@@ -153,7 +153,7 @@ pub(super) fn find(name: &str) -> Option<(&'static Command, Modifiers)> {
     Some((command, modifiers))
 }
 
-/// A file's name, in which `~/` is the home directory.
+/// Converts a file name to a path, and expands `~/` to the home directory.
 pub(super) fn path(name: &str) -> PathBuf {
     match (name.strip_prefix("~/"), std::env::var_os("HOME")) {
         (Some(rest), Some(home)) => PathBuf::from(home).join(rest),

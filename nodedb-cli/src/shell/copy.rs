@@ -51,7 +51,7 @@ fn direction(text: &str) -> Option<(Token<'_>, impl Iterator<Item = Token<'_>>)>
 }
 
 impl Request {
-    /// `None` unless the statement is a COPY whose data the client handles.
+    /// Parses a `COPY` from `STDIN` or to `STDOUT`, whose data the client handles. Returns `None` for any other statement.
     pub(super) fn of_statement(sql: &str) -> Option<Request> {
         split::words(sql).next().filter(|word| word.is("copy"))?;
         let (direction, mut rest) = direction(sql)?;
@@ -141,7 +141,7 @@ enum Unload {
 }
 
 impl Shell {
-    /// Returns the command tag, if it is to be shown.
+    /// Runs a client-side `COPY`. Returns the command tag, if it is to be shown.
     pub(super) async fn copy(
         &mut self,
         request: Request,

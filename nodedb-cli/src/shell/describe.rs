@@ -6,7 +6,7 @@ use super::complete::Names;
 use super::{Outcome, Shell, Stop};
 use crate::shell::qualify::qualified;
 
-/// The letters after a command's name.
+/// The modifiers `S` and `+` after a command's name.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Modifiers {
     pub has_system: bool,
@@ -193,7 +193,7 @@ const SECTIONS: &[(&str, &str)] = &[
     ("Description", "SELECT obj_description({}, 'pg_class')"),
 ];
 
-/// A string constant.
+/// Quotes a text as a SQL string literal.
 pub(super) fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
@@ -253,7 +253,7 @@ impl Shell {
         self.output.show(&text)
     }
 
-    /// `\d`. The formats for programs get only the columns.
+    /// Runs `\d`. Machine-readable output formats show only the columns of a relation.
     pub(super) async fn describe(
         &mut self,
         pattern: Option<&str>,
@@ -309,7 +309,7 @@ impl Shell {
         Ok(text)
     }
 
-    /// `\sf`: all overloads of a name, or the one with the given argument types.
+    /// Runs `\sf`, which shows all overloads of a function, or the one with the given argument types.
     pub(super) async fn show_function(&mut self, name: &str) -> Outcome {
         let own = Listing {
             filter: OWN_SCHEMA,

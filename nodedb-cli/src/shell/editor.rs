@@ -28,7 +28,7 @@ const HISTORY_ENTRY_BYTES_MAX: usize = 10_000;
 const HISTORY_ENTRIES: usize = 5_000;
 const MENU: &str = "completion";
 
-/// `None` on a terminal that cannot move its cursor.
+/// The shell's line editor. It holds `None` on a terminal that cannot move its cursor.
 pub(super) struct Editor(Option<Reedline>);
 
 pub(super) fn is_dumb() -> bool {

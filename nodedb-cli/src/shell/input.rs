@@ -11,7 +11,7 @@ use crate::split;
 pub(super) enum Piece {
     Statement(String),
     Command(String),
-    /// The end of the text, without a semicolon.
+    /// A statement at the end of the input that has no semicolon yet.
     Unfinished(String),
 }
 
@@ -97,8 +97,8 @@ impl Input<'_> {
         (length > 0).then_some(sql)
     }
 
-    /// Removes the following lines up to `\.`, which are the data of a COPY. `None` if no line follows. The rest of
-    /// the present line runs after them.
+    /// Removes and returns the inline data of a `COPY`: the following lines up to `\.`. Returns `None` if no line follows.
+    /// The rest of the current line runs afterwards.
     pub(super) fn take_data(&mut self) -> Option<&str> {
         let start = self.at + self.text[self.at..].find('\n')? + 1;
         let (mut end, mut after) = (start, self.text.len());
@@ -128,7 +128,7 @@ impl Input<'_> {
     }
 }
 
-/// The arguments of a command: separated by spaces, or in single quotes. Double quotes group and are kept.
+/// Splits the arguments of a command at spaces outside of quotes. Single quotes are removed, and double quotes are kept.
 pub(super) fn arguments(text: &str) -> Vec<String> {
     let mut all = Vec::new();
     let (mut current, mut quote) = (None::<String>, None);

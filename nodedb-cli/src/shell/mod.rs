@@ -114,7 +114,7 @@ impl Shell {
         Ok(exit_of(self.run_text(&text, Some(path)).await))
     }
 
-    /// Runs what standard input holds, or prompts when that is a terminal.
+    /// Runs the statements from standard input, or starts the prompt if that is a terminal.
     pub async fn run_input(&mut self) -> Result<Exit> {
         if is_on_terminal() {
             return self.prompt().await;
@@ -122,7 +122,7 @@ impl Shell {
         self.run_stdin().await
     }
 
-    /// Runs what standard input holds.
+    /// Reads all of standard input and runs it.
     pub async fn run_stdin(&mut self) -> Result<Exit> {
         let mut text = String::new();
         io::stdin()

@@ -17,7 +17,7 @@ const NOT_FOUND: i32 = 127;
 
 pub(super) struct Output {
     pub format: Format,
-    /// Its width is set for each result, because the terminal may be resized.
+    /// The layout of result tables. Its width is set for each result, because the terminal may be resized.
     pub layout: Layout,
     pub has_pager: bool,
     pub file: Option<File>,
@@ -46,7 +46,7 @@ impl Output {
         }
     }
 
-    /// `None` unless results go to a terminal.
+    /// Returns the terminal's columns and lines, or `None` if results do not go to a terminal.
     pub fn screen(&self) -> Option<(usize, usize)> {
         terminal_size().filter(|_| self.file.is_none())
     }
@@ -105,14 +105,14 @@ fn page(text: &str) -> bool {
     child.wait().is_ok_and(|end| end.code() != Some(NOT_FOUND))
 }
 
-/// A command line for `sh`, which waits for its program also after Ctrl-C.
+/// Builds a command that runs `line` in `sh`. The shell keeps waiting for its program after Ctrl-C.
 pub(super) fn program(line: &str) -> Command {
     let mut command = Command::new("sh");
     command.arg("-c").arg(format!("trap : INT; {line}"));
     command
 }
 
-/// A reader that has seen enough (`| head`) is not an error.
+/// Converts the result of writing output to an outcome. A broken pipe, as with `| head`, is not an error.
 pub(super) fn written(outcome: io::Result<()>) -> Outcome {
     match outcome {
         Err(e) if e.kind() != io::ErrorKind::BrokenPipe => {

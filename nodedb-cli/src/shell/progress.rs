@@ -17,14 +17,14 @@ const REDRAW: Duration = Duration::from_millis(100);
 const BAR_CELLS: u64 = 20;
 const SPINNER: [char; 4] = ['-', '\\', '|', '/'];
 
-/// Dropping it clears the line.
+/// The progress line of a running statement. Dropping it clears the line.
 #[derive(Default)]
 pub(super) struct Progress {
     pub rows: Cell<u64>,
-    /// Bytes that a COPY has moved, and how many there are.
+    /// The number of bytes that a `COPY` has transferred so far.
     pub bytes: Cell<u64>,
     pub bytes_total: Option<u64>,
-    /// The statement may build an index.
+    /// Whether the statement may build an index.
     pub has_job: bool,
     job: Cell<Option<String>>,
     is_drawn: Cell<bool>,
@@ -32,7 +32,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Draws until it is dropped.
+    /// Keeps redrawing the progress line until the future is dropped.
     pub async fn run(&self, client: &Client) -> Infallible {
         if !io::stderr().is_terminal() || super::editor::is_dumb() {
             return std::future::pending().await;

@@ -150,7 +150,7 @@ impl Shell {
         Ok(rows.collect().await?.iter().flat_map(texts).collect())
     }
 
-    /// `\c`. If it fails, the old session stays.
+    /// Runs `\c`, which opens a new session. If that fails, the old session stays.
     pub(super) async fn connect(&mut self, target: Option<&str>) -> Outcome {
         let connecting = async {
             let client = match target {

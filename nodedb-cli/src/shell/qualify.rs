@@ -6,7 +6,8 @@
 /// Words of the grammar that look like calls.
 const KEYWORDS: [&str; 3] = ["coalesce", "nullif", "substring"];
 
-/// A query of ours in which each call has the schema `pg_catalog`. A call is a word in lower case directly before `(`.
+/// Qualifies each function call in one of the shell's own queries with `pg_catalog`. A call is a lowercase word directly
+/// before `(`.
 pub fn qualified(sql: &str) -> String {
     let (mut out, mut quote, mut word) = (String::new(), None, 0);
     for c in sql.chars() {

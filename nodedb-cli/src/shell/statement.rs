@@ -31,9 +31,9 @@ const STYLE_SETTINGS: [&str; 5] = [
 /// How often a cancel is repeated. The server forgets one that arrives while it prepares the statement.
 const CANCEL_AGAIN: Duration = Duration::from_millis(500);
 
-/// What moves between the server and the user while a request runs.
+/// The transfer of data between the server and the user while a request runs.
 pub(super) trait Exchange {
-    /// Returns the text that is still to be shown.
+    /// Transfers the data, and returns the text that is still to be shown.
     async fn run(self, rows: &mut Rows, output: &Output, progress: &Progress) -> Outcome<String>;
 }
 
@@ -152,7 +152,7 @@ impl Shell {
         ))
     }
 
-    /// All rows of a query of the shell's own.
+    /// Runs one of the shell's own queries and returns all its rows.
     pub(super) async fn fetch(&mut self, sql: &str) -> Outcome<Vec<Row>> {
         let rows = async { self.client.sql(sql, &[]).await?.collect().await };
         tokio::select! {
@@ -167,7 +167,7 @@ impl Shell {
         Ok(rows.iter().map(texts).collect())
     }
 
-    /// Asks how the session writes values, since they arrive in binary.
+    /// Reads the session's settings for formatting values. The shell needs them because values arrive in binary.
     pub(super) async fn read_style(&mut self) -> Result<(), Failure> {
         let mut answers = Vec::new();
         for setting in STYLE_SETTINGS {

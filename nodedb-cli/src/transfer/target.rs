@@ -80,7 +80,8 @@ impl Target {
         count(&self.0, table).await
     }
 
-    /// The digest of a query's rows, and an empty one for those of the source. `seconds`: its time limit, or 0.
+    /// Returns the digest of a query's rows on the target, and an empty digest for the source's rows. `seconds` is the
+    /// query's time limit, or 0 for none.
     pub async fn digest(
         &self,
         query: &str,
@@ -118,7 +119,8 @@ impl Target {
         Ok(())
     }
 
-    /// Runs steps until no more succeed. Gives the others, each with the reason.
+    /// Runs the steps, and retries the failed ones until no more succeed. Returns the steps that still fail, each with its
+    /// reason.
     pub async fn run_all(&self, mut steps: Vec<Step>) -> Result<Vec<(Step, String)>> {
         loop {
             let (tried, mut failed) = (steps.len(), Vec::new());
@@ -149,7 +151,8 @@ impl Target {
         Ok(())
     }
 
-    /// Creates a table, or as much of it as keeps its rows. Gives what it has created.
+    /// Creates a table. If the target refuses it, creates a reduced definition that still holds the rows. Returns the
+    /// definition that was created.
     pub async fn create(&self, wanted: &Table, report: &mut Report) -> Result<Option<Table>> {
         let (mut table, name) = (wanted.clone(), &wanted.name);
         if self.refusal(&definition(&table)).await?.is_none() {
@@ -208,7 +211,7 @@ impl Target {
     }
 }
 
-/// The rows of what may follow `FROM`.
+/// Counts the rows of `table`, which can be anything that may follow `FROM`.
 pub(super) async fn count(client: &Client, table: &str) -> Result<u64> {
     let counted = ask(client, &format!("SELECT count(*) FROM {table}")).await?;
     Ok(counted.first().map_or("", |row| row.text(0)).parse()?)

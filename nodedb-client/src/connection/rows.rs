@@ -16,7 +16,7 @@ use crate::connection::{Answer, Canceller, Piece};
 /// The rows of an answer, as they arrive. Dropping it before its end cancels the work.
 pub struct Rows {
     pub(crate) answer: Answer,
-    /// The last piece of a COPY that has arrived.
+    /// The most recently received piece of `COPY` data.
     pub(crate) data: Option<Vec<u8>>,
     decoder: StreamDecoder,
     ready: VecDeque<RecordBatch>,
@@ -40,8 +40,8 @@ impl Rows {
         }
     }
 
-    /// The next rows as an Arrow batch; `None` at the end. Types that Arrow has no word for are in
-    /// the fields' metadata, see `nodedb_types::arrow_map`.
+    /// Returns the next rows as an Arrow batch, or `None` at the end. SQL types that Arrow lacks are named in the fields'
+    /// metadata; see `nodedb_types::arrow_map`.
     pub async fn next_batch(&mut self) -> Result<Option<RecordBatch>> {
         loop {
             if let Some(batch) = self.ready.pop_front() {
@@ -92,7 +92,7 @@ impl Rows {
             .ok_or_else(|| Failure::internal("an answer without an end"))
     }
 
-    /// Names and types of the columns, once the answer has begun; waits for that.
+    /// Waits until the response has begun, and returns the names and types of its columns.
     pub async fn columns(&mut self) -> Result<Arc<[(String, DataType)]>> {
         loop {
             if let Some(names) = &self.names {
@@ -174,7 +174,7 @@ fn row_of(batch: &RecordBatch, at: usize, columns: Arc<[(String, DataType)]>) ->
     Ok(Row { columns, values })
 }
 
-/// One row: its values and the columns they stand in.
+/// One result row, with its values and their columns.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Row {
     columns: Arc<[(String, DataType)]>,

@@ -69,7 +69,7 @@ struct Inner {
     writer: Mutex<Option<(mpsc::Sender<Job>, JoinHandle<()>)>>,
 }
 
-/// Clones share the log.
+/// The Raft log on disk. Clones share the log.
 #[derive(Clone)]
 pub struct RaftLog(Arc<Inner>);
 
@@ -223,7 +223,8 @@ impl State {
 }
 
 impl RaftLog {
-    /// Opens the log in a folder, which may be empty. Damage is `InvalidData`, and another version `Unsupported`.
+    /// Opens the log in a folder, which may be empty. Fails with `InvalidData` if it is damaged, and with `Unsupported` if
+    /// it has another format version.
     pub fn open(dir: &Path) -> io::Result<RaftLog> {
         let state = State::load(dir)?;
         let progress = Arc::new(Progress::default());
@@ -244,7 +245,7 @@ impl RaftLog {
         })))
     }
 
-    /// Waits for the writes in flight. Later ones fail.
+    /// Closes the log and waits for the writes in flight. Later writes fail.
     pub fn close(&self) {
         self.0.progress.is_closed.store(true, Ordering::Relaxed);
         let writer = lock(&self.0.writer).take();
@@ -288,7 +289,8 @@ impl RaftLog {
         }
     }
 
-    /// Changes the marks, and removes the segments that no entry needs. The future waits until that is durable.
+    /// Changes the log's [`Marks`], and removes the segments that no entry needs. The result completes when that is
+    /// durable.
     pub fn change_marks(&self, change: impl FnOnce(&mut Marks)) -> Durable {
         let state = &mut *lock(&self.0.state);
         let mut marks = state.marks.clone();
@@ -334,7 +336,7 @@ impl RaftLog {
         self.submit(writes, Vec::new(), done);
     }
 
-    /// The last entry that must go for the log to have at most `bytes`, or 0.
+    /// Returns the last entry that must be removed to shrink the log to `bytes`, or 0 if none must.
     pub fn excess(&self, bytes: u64) -> u64 {
         let state = lock(&self.0.state);
         let segments = u32::try_from(bytes / u64::from(SEGMENT_BYTES)).unwrap_or(u32::MAX);
@@ -355,7 +357,7 @@ impl RaftLog {
         (count > 0).then(|| state.first + count as u64 - 1)
     }
 
-    /// The entries of a range that exist, up to the one that reaches `bytes_max`.
+    /// Reads the existing entries in a range. It stops after the entry with which the total size reaches `bytes_max`.
     pub async fn read(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
         let (mut on_disk, mut cached) = (Vec::new(), Vec::new());
         {
@@ -383,7 +385,7 @@ impl RaftLog {
         Ok(entries)
     }
 
-    /// The next entries from `start` on, about a megabyte.
+    /// Reads about a megabyte of entries from the start of the range.
     pub async fn read_some(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
         self.read(range, READ_BYTES).await
     }
@@ -406,7 +408,7 @@ fn read_places(dir: &Path, places: &[Place]) -> io::Result<Vec<Entry>> {
     Ok(entries)
 }
 
-/// The end of a write.
+/// A handle for waiting until a write to the Raft log is durable.
 pub struct Durable(oneshot::Receiver<io::Result<()>>);
 
 impl Durable {
@@ -414,13 +416,13 @@ impl Durable {
         self.0.await.map_err(io::Error::other)?
     }
 
-    /// The same for a thread that may block.
+    /// Blocks the calling thread until the write is durable or has failed.
     pub fn block(self) -> io::Result<()> {
         futures::executor::block_on(self.wait())
     }
 }
 
-/// The two ends of a write's result.
+/// Creates the completion callback of a write, and the handle that waits for it.
 pub fn durable() -> (Done, Durable) {
     let (sender, receiver) = oneshot::channel();
     // The caller may have stopped waiting.

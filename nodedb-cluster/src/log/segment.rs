@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Entry, LogId, Position, Vote, decode, encode, invalid};
 
-/// A segment is at least this long from its creation, so a shorter one is damaged. Its last record may go beyond.
+/// The length with which a segment is created, so a shorter file is damaged. Its last record may extend beyond this length.
 pub const SEGMENT_BYTES: u32 = 8 << 20;
 const MAGIC: [u8; 4] = *b"NDBR";
 const VERSION: u16 = 1;
@@ -16,19 +16,19 @@ const VERSION: u16 = 1;
 const GROUP: u16 = 0;
 const HEADER_BYTES: usize = 20;
 
-/// What the log holds besides entries.
+/// The metadata that the Raft log stores besides its entries.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Marks {
     pub vote: Option<Vote>,
     /// The last entry that was removed from the front.
     pub purged: Option<LogId>,
-    /// The WALs hold all entries up to here.
+    /// The position up to which the WALs hold all entries.
     pub saved: Position,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Record {
-    /// The first record of each segment. It says how many bytes of the segment before it count.
+    /// The first record of each segment. It says how many bytes of the previous segment are valid.
     Start {
         previous_bytes: u32,
         marks: Marks,
@@ -55,7 +55,7 @@ pub fn list(dir: &Path) -> io::Result<Vec<u32>> {
     Ok(segments)
 }
 
-/// Makes an empty segment durable.
+/// Creates an empty segment and makes it durable.
 pub fn create(dir: &Path, segment: u32) -> io::Result<File> {
     let aside = dir.join("log.new");
     let file = File::create(&aside)?;
@@ -109,8 +109,9 @@ pub fn get(bytes: &[u8]) -> io::Result<Option<(Record, u32)>> {
     Ok(Some((decoded, record.len() as u32)))
 }
 
-/// Calls `each` with the offset and length of every record of a segment, and gives where they end. A torn write ends
-/// them. It is damage instead if a later record was written after those bytes were synced.
+/// Calls `each` with every record of a segment, with its offset and length, and returns the offset at which the records
+/// end. Reading stops at a torn write. The segment counts as damaged instead if a later record shows that those bytes had
+/// been synced.
 pub fn read(
     file: &Path,
     mut each: impl FnMut(Record, u32, u32) -> io::Result<()>,

@@ -16,14 +16,14 @@ pub fn open(dir: &Path) -> io::Result<File> {
     options.open(dir.join(NAME))
 }
 
-/// `end` has the segment in its high 32 bits and the offset in the low ones.
+/// Records the durable end of the log. `end` has the segment in its high 32 bits and the offset in the low ones.
 pub fn write(file: &File, end: u64) -> io::Result<()> {
     let end = end.to_le_bytes();
     let crc = crc32c::crc32c(&end).to_le_bytes();
     file.write_all_at(&[&end[..], &crc].concat(), 0)
 }
 
-/// The segment and the offset, unless the file is missing or invalid.
+/// Reads the durable end of the log as a segment and an offset. Returns `None` if the file is missing or invalid.
 pub fn read(dir: &Path) -> Option<(u32, u32)> {
     let bytes = fs::read(dir.join(NAME)).ok()?;
     let (end, crc) = bytes.split_first_chunk()?;

@@ -20,7 +20,7 @@ const RETRY: Duration = Duration::from_millis(100);
 /// Called when a job is durable or has failed.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Bytes for a segment. Offset 0 creates it.
+/// Bytes to write to a segment. A write at offset 0 creates the segment.
 pub struct Write {
     pub segment: u32,
     pub offset: u32,
@@ -29,19 +29,19 @@ pub struct Write {
 
 pub struct Job {
     pub writes: Vec<Write>,
-    /// Segments to remove afterwards, oldest first.
+    /// The segments to remove after the job's writes, oldest first.
     pub remove: Vec<u32>,
     pub done: Done,
 }
 
-/// What the thread publishes.
+/// The progress that the log's writer thread publishes.
 #[derive(Default)]
 pub struct Progress {
     /// The durable end: the segment in the high 32 bits, the offset in the low ones.
     synced: AtomicU64,
     pub busy_since: Mutex<Option<Instant>>,
     pub is_disk_full: AtomicBool,
-    /// The log is closed, so a full disk is no longer waited for.
+    /// Whether the log is closed. The writer then no longer waits for space on a full disk.
     pub is_closed: AtomicBool,
 }
 
@@ -57,7 +57,7 @@ pub struct Writer {
     pub dir: PathBuf,
     pub progress: Arc<Progress>,
     pub file: Option<File>,
-    /// See [`synced`].
+    /// The file that records the durable end of the log. See [`synced`].
     pub synced: File,
 }
 

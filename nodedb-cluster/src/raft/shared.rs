@@ -39,7 +39,7 @@ pub const LAGGING: &str = "it lags behind the leader";
 
 pub type Raft = openraft::Raft<Types, Machine>;
 
-/// What the server must act on.
+/// An event of the Raft thread that the server must act on.
 pub enum Event {
     /// This node has won an election, and may [begin a tenure](crate::Cluster::begin_tenure).
     Elected,
@@ -49,13 +49,13 @@ pub enum Event {
     HandOver(NodeId),
     /// An operator gives the superuser a password. The server answers when that is committed.
     SetPassword(String, oneshot::Sender<Result<(), Failure>>),
-    /// A snapshot has arrived. The server closes its cores and runs this.
+    /// A snapshot has arrived. The server closes its cores and then runs the installation.
     Install(Install),
     /// The node cannot go on: it was removed, or its Raft log has failed.
     Failed(Failure),
 }
 
-/// The server, as the Raft thread sees it. No call may block.
+/// The Raft thread's interface to the server. No call may block.
 pub trait Host: Send + Sync {
     fn tell(&self, event: Event);
     /// Takes a connection for [`crate::Handle::accept_relay`]. It counts as unauthenticated while `opening` lives,
@@ -74,34 +74,34 @@ pub struct Cores {
     pub low: Vec<Arc<LowMark>>,
 }
 
-/// How far the open cores are. See [`crate::link::Link`].
+/// The progress of the open cores through the Raft log. See [`crate::link::Link`].
 #[derive(Default)]
 pub struct Progress {
     pub fed: AtomicU64,
     pub applied: watch::Sender<u64>,
     pub closed: AtomicU64,
-    /// The committed entries that are not applied: those of this node's log, and those that other nodes have reported.
+    /// The committed entries of this node's log that are not applied yet.
     pub backlog: Mutex<Backlog>,
     pub reported: Mutex<Backlog>,
-    /// The highest ceiling of the committed entries.
+    /// The highest clock ceiling in the committed entries.
     pub ceiling: AtomicU64,
-    /// Tasks that wait for `applied`. The driver polls the cores often for them.
+    /// The number of tasks that wait for `applied`. While there are any, the driver polls the cores often.
     pub waiters: AtomicUsize,
     pub wanted: Notify,
-    /// The entry of the last check that was fed, and the last digests that are complete.
+    /// The index of the last `CHECK CLUSTER` entry that was fed to the cores.
     pub check_index: watch::Sender<u64>,
     pub checked: watch::Sender<Checked>,
 }
 
-/// What is known of another node.
+/// The information that this node has about another node.
 #[derive(Default)]
 pub struct Peer {
-    /// The address that it gave when it last connected. The members in the log may have an older one.
+    /// The address that the peer gave when it last connected. The membership in the log may have an older address.
     pub address: Option<String>,
     pub status: Option<(Status, Instant)>,
 }
 
-/// What relayed connections depend on.
+/// The current leader and the reachable members. Relayed client connections depend on them.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct View {
     /// The leader, if it is another node and answers.
@@ -114,7 +114,7 @@ pub struct Shared {
     pub view: watch::Sender<View>,
     pub identity: Identity,
     pub tls: (TlsConnector, TlsAcceptor),
-    /// Where the other nodes reach this one.
+    /// The address at which the other nodes reach this one.
     pub address: String,
     pub clients: ClientAddresses,
     pub data_dir: PathBuf,
@@ -126,7 +126,7 @@ pub struct Shared {
     pub raft: OnceLock<Raft>,
     /// The last committed entry. Its `sequence` is not kept up to date.
     pub committed: watch::Sender<Position>,
-    /// New cores must be fed the entries after this one.
+    /// The position after which new cores must be fed the log's entries.
     pub resumable: Mutex<Position>,
     pub cores: Mutex<Option<Arc<Cores>>>,
     pub progress: Progress,
@@ -134,7 +134,7 @@ pub struct Shared {
     pub snapshots: crate::snapshot::Transfers,
     /// The term in which this node last asked another to lead, and when.
     pub handed_over: Mutex<Option<(u64, Instant)>>,
-    /// Held while the members change.
+    /// A lock that is held during a membership change.
     pub changing: tokio::sync::Mutex<()>,
 }
 
@@ -160,7 +160,7 @@ impl Shared {
         lock(&self.cores).clone()
     }
 
-    /// The cores, if they lead now.
+    /// Returns the open cores if this node currently leads: they accept writes and hold the lease.
     pub fn leading(&self) -> Option<Arc<Cores>> {
         let cores = self.cores()?;
         (cores.replica.is_promoted() && cores.replica.holds_lease()).then_some(cores)
@@ -191,7 +191,8 @@ impl Shared {
         wire::connect(&self.tls.0, &address, name, purpose, &hello).await
     }
 
-    /// The median of the wall clocks of all reachable nodes, in milliseconds since 1970. Of two it is the earlier.
+    /// The median of the wall clocks of all reachable nodes, in milliseconds since 1970. With two nodes it is the earlier
+    /// clock.
     pub fn cluster_time_ms(&self) -> u64 {
         let peers = lock(&self.peers);
         let answers = peers.values().filter_map(|peer| peer.status.as_ref());
@@ -209,7 +210,7 @@ impl Shared {
         lag(&self.progress.backlog).max(lag(&self.progress.reported))
     }
 
-    /// Why this node should not lead (R6).
+    /// Returns the reason why this node should not lead, if there is one (R6).
     pub fn problem(&self) -> Option<&'static str> {
         if let Some(problem) = self.snapshots.problem() {
             return Some(problem);
@@ -320,7 +321,7 @@ impl Shared {
 }
 
 impl Member {
-    /// Why it should not lead, as far as this node knows.
+    /// Returns the reason why this member should not lead, if this node knows one.
     pub fn problem(&self) -> Option<&str> {
         match self.status.as_ref().filter(|_| self.is_reachable) {
             Some(status) => status.problem.as_deref(),

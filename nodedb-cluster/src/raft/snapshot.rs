@@ -43,13 +43,13 @@ const ABANDONED: &str = "the leader's disk has no room for the log that it needs
 
 /// The files of a running node. They stay consistent while this lives. Calls may block.
 pub trait SnapshotFiles: Send {
-    /// Fixes what is to be copied, and gives its bytes.
+    /// Determines the data to copy, and returns its size in bytes.
     fn begin(&mut self) -> io::Result<u64>;
     /// The piece with this number, counted from 0, or `None` after the last. It has at most a few MiB.
     fn read(&mut self, piece: u64) -> io::Result<Option<FilePiece>>;
 }
 
-/// The snapshots on their way.
+/// The state of the snapshot transfers in progress.
 pub struct Transfers {
     pub holds: Holds,
     /// Held while a snapshot is received. It has the end of the last attempt, whose files may be left.
@@ -67,7 +67,7 @@ impl Transfers {
         }
     }
 
-    /// Says so while this node needs a snapshot.
+    /// Returns the reason why this node cannot lead while it needs a snapshot, and otherwise `None`.
     pub fn problem(&self) -> Option<&'static str> {
         match *lock(&self.refused) {
             Some((why, until)) if Instant::now() < until => Some(why),
@@ -231,7 +231,8 @@ async fn refuse(shared: &Shared, why: &'static str, pause: Duration) -> io::Resu
     Ok(())
 }
 
-/// The leader has no room for the log that this node needs. A node that is joining stops; a member tries again later.
+/// Handles the leader's notice that it has no room for the log that this node needs. A joining node stops, and a member
+/// tries again later.
 pub async fn abandoned(shared: &Shared) -> io::Result<Response> {
     let _alone = shared.snapshots.receiving.lock().await;
     let message = format!("node {} cannot catch up: {ABANDONED}", shared.id());

@@ -52,7 +52,7 @@ fn read_grants(json: &Json) -> Option<Vec<Grant>> {
     json.as_array()?.iter().map(read_grant).collect()
 }
 
-/// Puts it into a definition, unless it says nothing.
+/// Adds the owner and the grants to a JSON definition, unless they are the default.
 pub(crate) fn put(definition: &mut Map<String, Json>, access: &Access) {
     if *access == Access::default() {
         return;
@@ -65,7 +65,7 @@ pub(crate) fn put(definition: &mut Map<String, Json>, access: &Access) {
     definition.insert("access".to_owned(), json);
 }
 
-/// That of a definition; `None` where it is not as it was written.
+/// Reads the owner and the grants from a JSON definition. Returns `None` if they are malformed.
 pub(crate) fn member(definition: &Json) -> Option<Access> {
     let Some(access) = definition.get("access") else {
         return Some(Access::default());
@@ -91,7 +91,8 @@ fn read_condition(json: &Json) -> Option<Condition> {
     })
 }
 
-/// What a definition reads, with the schema only where that is not `public`.
+/// Encodes the relations that a definition reads, with their column counts, as JSON. The schema is left out if it is
+/// `public`.
 pub(super) fn put_reads(reads: &[(RelationName, usize)]) -> Json {
     let reads = reads.iter().map(|(name, width)| match name.schema() {
         PUBLIC => json!([&**name, width]),
@@ -100,7 +101,7 @@ pub(super) fn put_reads(reads: &[(RelationName, usize)]) -> Json {
     reads.collect()
 }
 
-/// The same of a definition that was read.
+/// Decodes the relations that a stored definition reads, with their column counts. Returns `None` if the list is malformed.
 pub(super) fn reads(definition: &Json) -> Option<Vec<(RelationName, usize)>> {
     let read = |read: &Json| {
         let schema = read.get(2).map_or(Some(PUBLIC), Json::as_str)?;
@@ -174,7 +175,7 @@ pub(crate) fn memberships_json(memberships: &[Membership]) -> Json {
     memberships.iter().map(one).collect()
 }
 
-/// Those of a role's definition, which may have none.
+/// Reads the role memberships from a role's JSON definition, which may have none.
 pub(crate) fn memberships(definition: &Json) -> Option<Vec<Membership>> {
     let Some(all) = definition.get("member_of") else {
         return Some(Vec::new());

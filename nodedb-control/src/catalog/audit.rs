@@ -22,7 +22,7 @@ use super::system::{self, AUDIT};
 
 const TEXT: DataType = DataType::Text(None);
 
-/// Each with whether it is never NULL.
+/// The columns of the audit log: the name, the type, and whether the column is `NOT NULL`.
 pub(crate) const COLUMNS: [(&str, DataType, bool); 11] = [
     ("number", DataType::Int8, true),
     ("executed_at", DataType::TimestampTz, true),
@@ -39,10 +39,11 @@ pub(crate) const COLUMNS: [(&str, DataType, bool); 11] = [
 pub(crate) const NUMBER: usize = 0;
 pub(crate) const HASH: usize = COLUMNS.len() - 1;
 
-/// The condition of the rows that statements see.
+/// The predicate that selects the sealed audit rows. Statements see only these rows.
 pub const SEALED: &str = "number > 0";
 
-/// The log as statements read it. Rows are not placed by the hashes of their keys, so none is found by its key.
+/// Returns the audit log's table as statements read it. It has no primary key, because its rows are not placed by the hash
+/// of their key and so cannot be looked up by it.
 pub fn table() -> Arc<Collection> {
     let own = system::collection(AUDIT);
     Arc::new(Collection {
@@ -55,11 +56,11 @@ pub fn table() -> Arc<Collection> {
 /// Most rows that a full log removes at a time.
 const REMOVED_ROWS_MAX: i64 = 4096;
 
-/// Where the sealed rows are, and how many are kept.
+/// The placement of sealed audit rows in the shards, and the capacity of the audit log.
 ///
-/// They fill a quarter of the row ids of shard 0, which also takes all unsealed rows, and then three quarters of each
-/// other shard. After that the log is full: it starts again at shard 0, and removes its oldest rows. The spare ids are for
-/// deleted rows that a snapshot still reads.
+/// Sealed rows first fill a quarter of the row ids of shard 0, which also holds all unsealed rows. Then they fill three
+/// quarters of each other shard. When the log is full, it wraps around to shard 0 and removes its oldest rows. The spare
+/// ids are for deleted rows that a snapshot still reads.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Layout {
     shards: i64,
@@ -95,7 +96,7 @@ impl Layout {
         last_tenth.contains(&number) && number % self.step() == 0
     }
 
-    /// The unsealed row that records a removal (W4), if the row with this number causes one.
+    /// If adding the row `number` removes old audit rows, returns the unsealed row that records the removal (W4).
     pub fn removal_at(self, number: i64, now_us: i64) -> Option<Vec<Value>> {
         let (first, end) = (self.first_kept(number - 1), self.first_kept(number));
         let text = |text: &str| Value::Text(text.to_owned());
@@ -117,7 +118,7 @@ impl Layout {
     }
 }
 
-/// The last row that is sealed.
+/// The number and the hash of the last sealed row of the audit log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Last {
     pub number: i64,
@@ -130,7 +131,7 @@ impl Last {
         hash: BEGINNING,
     };
 
-    /// The number and the hash that a sealed row names. `None` for any other row.
+    /// Reads the number and the hash from a sealed row. Returns `None` for any other row.
     pub(crate) fn of(row: &[Value]) -> Option<Last> {
         match (&row[NUMBER], &row[HASH]) {
             (Value::Int8(number @ 1..), Value::Bytea(hash)) => Some(Last {
@@ -141,7 +142,7 @@ impl Last {
         }
     }
 
-    /// Makes an unsealed row the next one.
+    /// Seals a row by giving it the next number and the next hash of the chain.
     pub(crate) fn seal(&mut self, row: &mut [Value]) {
         self.number += 1;
         row[NUMBER] = Value::Int8(self.number);
@@ -149,7 +150,7 @@ impl Last {
         row[HASH] = Value::Bytea(self.hash.to_vec());
     }
 
-    /// Goes on to the next row; gives what is wrong with it.
+    /// Verifies the next row of the hash chain and advances to it. Returns a description of the problem, if there is one.
     pub(crate) fn follow(&mut self, row: &[Value]) -> Option<String> {
         let next = self.number + 1;
         if row[NUMBER] != Value::Int8(next) {
@@ -164,14 +165,14 @@ impl Last {
     }
 }
 
-/// What the node knows of the log.
+/// The node's in-memory state of the audit log.
 #[derive(Default)]
 pub struct Log {
-    /// Held while rows are sealed. `None`: the last row has to be read.
+    /// The last sealed row, or `None` if it must first be read from the table. The lock is held while rows are sealed.
     pub(crate) last: futures::lock::Mutex<Option<Last>>,
-    /// A task is going to seal.
+    /// Whether a task is already scheduled to seal rows.
     pub(crate) is_due: AtomicBool,
-    /// The row ids of a collection in this data directory; 2^32 unless it is set.
+    /// The number of row ids that a collection can have in this data directory. It is 2^32 unless it is set.
     pub row_ids: OnceLock<u64>,
 }
 

@@ -3,7 +3,8 @@
 use nodedb_types::comment::{Comments, Described};
 use serde_json::{Value as Json, json};
 
-/// Comments as the catalog's rows have them: what, which one, and the text.
+/// Encodes comments as JSON for a catalog row. Each has the kind of its target, the target's position or name, and the
+/// text.
 pub(crate) fn json(comments: &Comments) -> Json {
     let one = |(what, text): (&Described, &String)| match what {
         Described::Object => json!(["object", null, text]),

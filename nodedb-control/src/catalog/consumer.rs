@@ -57,7 +57,7 @@ impl Kind {
         }
     }
 
-    /// Whether a task of `session::consumer` runs it. Only then can a statement wait for it.
+    /// Whether a task of `session::consumer` runs this kind of consumer. A statement can wait only for such consumers.
     pub fn has_task(self) -> bool {
         match self {
             Kind::Trigger | Kind::View | Kind::Webhook | Kind::Embedding => true,
@@ -68,15 +68,16 @@ impl Kind {
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Definition {
-    /// Drawn from the ids of collections. It never changes.
+    /// The consumer's id, which is allocated from the collection ids. It never changes.
     pub id: CollectionId,
     pub kind: Kind,
     pub name: String,
-    /// The role that it runs as.
+    /// The role that the consumer runs as.
     pub owner: RoleId,
 }
 
-/// The next event of a consumer: all earlier commits are done, and the events of this one up to `number`.
+/// A consumer's position in the event stream. It has processed all commits before `commit_ts`, and the events of that
+/// commit up to `number`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Position {
     pub commit_ts: CommitTs,
@@ -86,7 +87,7 @@ pub struct Position {
 }
 
 impl Position {
-    /// Before the first event of this commit.
+    /// Returns the position before the first event of this commit.
     pub fn at(commit_ts: CommitTs) -> Position {
         Position {
             commit_ts,
@@ -157,11 +158,12 @@ pub fn shown(name: &RelationName) -> String {
     }
 }
 
-/// [`Stream::created`] of a feed that begins after the transaction that creates it. The commit's timestamp replaces it in
-/// the catalog. A start reads that from the version of the row.
+/// A placeholder for [`Stream::created`], for a feed that begins when its creating transaction commits. The commit's
+/// timestamp then replaces it in the catalog. At startup, that timestamp is read from the version of the catalog row.
 pub const AT_COMMIT: CommitTs = CommitTs(0);
 
-/// No identifier contains NUL. The names sort by `index`.
+/// Returns the internal name of a consumer's feed. It contains NUL, so it cannot collide with an identifier. The names sort
+/// by `index`.
 pub fn feed_name(consumer: CollectionId, index: usize) -> String {
     format!("{}{index:05}", feed_prefix(consumer))
 }
@@ -193,7 +195,7 @@ impl Snapshot {
     }
 }
 
-/// The catalog in which the new feeds of a transaction begin after its commit.
+/// Returns the catalog with `commit_ts` as the start of each feed that the committing transaction has created.
 pub(super) fn with_committed(catalog: Snapshot, commit_ts: CommitTs) -> Snapshot {
     let new = catalog.all_feeds().filter(|feed| feed.created == AT_COMMIT);
     new.fold(catalog.clone(), |next, feed| {

@@ -37,7 +37,7 @@ pub fn name_key(database: DatabaseId, name: &str) -> String {
     }
 }
 
-/// Names the database in the definition of a table or a sequence.
+/// Stores the database id in the JSON definition of a table or a sequence, unless it is the default database.
 pub(super) fn put(definition: &mut Map<String, Json>, database: DatabaseId) {
     if database != DatabaseId::DEFAULT {
         definition.insert("database".to_owned(), json!(database.0));
@@ -56,7 +56,7 @@ pub(super) fn member(definition: &Json) -> DatabaseId {
         .map_or(DatabaseId::DEFAULT, |id| DatabaseId(id as u32))
 }
 
-/// Its row of `sys.schemas`.
+/// Encodes a database as its row in `sys.schemas`.
 pub fn row(database: &Database) -> Result<Vec<Value>> {
     let mut definition = json!({
         "comment": database.comment,
@@ -100,7 +100,7 @@ pub fn read(row: &[Value]) -> Result<Database> {
     })
 }
 
-/// A list of names with values. A missing member is an empty list.
+/// Decodes a JSON list of setting names with their values. A missing list counts as empty.
 pub(super) fn pairs(list: &Json) -> Option<StoredSettings> {
     serde_json::from_value::<Option<_>>(list.clone())
         .ok()

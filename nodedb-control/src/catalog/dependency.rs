@@ -11,11 +11,11 @@ use nodedb_types::{Collection, RelationName};
 use super::object::Kind;
 use super::{Snapshot, serial};
 
-/// A node of the graph. It is displayed as PostgreSQL's messages name it.
+/// A node of the dependency graph: a catalog object or a part of one. It is displayed as in PostgreSQL's messages.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Address {
     Schema(String),
-    /// Also a materialized view.
+    /// A table or a materialized view.
     Table(RelationName),
     Sequence(RelationName),
     Object(Kind, RelationName),
@@ -28,10 +28,10 @@ pub enum Address {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Part {
     Column,
-    /// The default of the column of that name.
+    /// The default of a column. The part has the column's name.
     Default,
     Constraint,
-    /// The clause `EMBED` of the column of that name.
+    /// The `EMBED` clause of a column. The part has the column's name.
     Embedding,
     Index,
     Policy,
@@ -44,7 +44,7 @@ impl Address {
         Address::Part(table.clone(), part, name.to_owned())
     }
 
-    /// As it is displayed, but a materialized view is not called a table.
+    /// Describes the object as `Display` does, except that a materialized view is not called a table.
     pub fn describe(&self, catalog: &Snapshot) -> String {
         match self {
             Address::Table(name) if let Some(table) = catalog.collection(name) => {
@@ -54,7 +54,7 @@ impl Address {
         }
     }
 
-    /// Whether the object ends with a session.
+    /// Whether the object is temporary, and so is dropped when its session ends.
     pub fn is_temporary(&self) -> bool {
         match self {
             Address::Schema(name) => RelationName::new(name, "").is_temporary(),
@@ -116,16 +116,17 @@ fn shown(name: &RelationName) -> String {
     }
 }
 
-/// `dependent` cannot exist without `required`.
+/// An edge of the dependency graph: `dependent` cannot exist without `required`.
 pub struct Edge {
     pub dependent: Address,
     pub required: Address,
 }
 
-/// The edges that lead directly to an object. A table's own parts go with it, and are left out, except for its change
-/// streams: they have readers of their own.
+/// Returns the edges from an object's direct dependents. A table's own parts are dropped with it and are left out. Its
+/// change streams are included, because they have their own readers.
 ///
-/// A part of a table has only the edges of literals that name it. What depends on a column is found by binding, and given to `ddl::cascade`.
+/// For a part of a table, only the edges of literals that name it are returned. The dependents of a column are found by
+/// binding, and passed to `ddl::cascade`.
 pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
     let mut indirect = Vec::new();
     let mut dependents = match required {
@@ -157,8 +158,8 @@ pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
     direct.chain(indirect).collect()
 }
 
-/// `edges` and all edges that lead to their dependents, depth first, with one edge for each dependent. Edges from
-/// `targets` are left out, and so are those from the parts of a table that goes as a whole.
+/// Returns the transitive closure of `edges`, depth first, with one edge for each dependent. It leaves out the edges from
+/// `targets`, and from the parts of a table that is dropped as a whole.
 pub fn closure(catalog: &Snapshot, edges: Vec<Edge>, targets: &[Address]) -> Vec<Edge> {
     let (mut all, mut seen) = (Vec::new(), BTreeSet::new());
     let mut next: Vec<Edge> = edges.into_iter().rev().collect();
@@ -209,7 +210,7 @@ fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Address> {
         .collect()
 }
 
-/// The objects, the materialized views and the policies of other tables, that name a relation.
+/// Returns the objects, materialized views and policies of other tables that refer to a relation.
 pub(super) fn readers(catalog: &Snapshot, relation: &RelationName) -> Vec<Address> {
     let objects = catalog.all_objects().filter(|o| o.requires(relation));
     let mut all: Vec<Address> = objects
@@ -242,7 +243,7 @@ fn callers(catalog: &Snapshot, sequence: &RelationName) -> Vec<Address> {
     all
 }
 
-/// What a schema holds, without the sequences that go with one of its tables.
+/// Returns the objects in a schema, except for sequences that are dropped together with one of its tables.
 pub fn contents(catalog: &Snapshot, schema: &str) -> Vec<Address> {
     let is_in = |name: &RelationName| name.schema() == schema;
     let tables = catalog.all_collections().filter(|table| is_in(&table.name));

@@ -24,7 +24,7 @@ type Definition = Arc<dyn Any + Send + Sync>;
 /// By the address of a definition, which the weak reference keeps from being used again.
 type Measured = HashMap<usize, (Weak<dyn Any + Send + Sync>, usize)>;
 
-/// The sizes of the definitions that were measured. Clones share them.
+/// A cache of the estimated memory sizes of catalog definitions. Clones share it.
 #[derive(Clone, Default)]
 pub struct Footprints {
     measured: Arc<Mutex<Measured>>,
@@ -55,7 +55,8 @@ impl Footprints {
         self.credit.store(bytes, Relaxed);
     }
 
-    /// Takes bytes from the credit. False if it does not cover them.
+    /// Deducts `bytes` from the amount of definitions that may be added before all are counted again. Returns false if that
+    /// credit is too small.
     pub fn spend_credit(&self, bytes: usize) -> bool {
         let rest = |credit: usize| (credit > bytes).then(|| credit - bytes);
         self.credit.fetch_update(Relaxed, Relaxed, rest).is_ok()
@@ -82,7 +83,7 @@ impl Footprints {
         Ok(bytes)
     }
 
-    /// Bytes of the definition that a change makes, if it makes one.
+    /// Returns the estimated size in bytes of the definition that a change creates, if it creates one.
     pub fn of_change(&self, change: &Change) -> Result<usize> {
         match change {
             Change::MakeCollection(new) | Change::ChangeCollection(new) => {
@@ -107,7 +108,7 @@ impl Footprints {
         }
     }
 
-    /// Bytes of the definitions in these catalogs, for each owner that is no superuser.
+    /// Returns the total size in bytes of the definitions in these catalogs, for each owner that is not a superuser.
     pub fn by_owner(&self, catalogs: &[Arc<Snapshot>]) -> Result<BTreeMap<RoleId, usize>> {
         let (mut all, mut is_counted) = (BTreeMap::new(), BTreeMap::new());
         for catalog in catalogs {
@@ -139,7 +140,7 @@ fn definitions(catalog: &Snapshot) -> impl Iterator<Item = Change> {
         .chain((catalog.all_namespaces().into_iter()).map(Change::MakeNamespace))
 }
 
-/// The definition in `before` that a change replaces, as the change that would make it.
+/// Finds the definition in `before` that a change replaces. Returns it as the change that would create it.
 pub fn replaced(before: &Snapshot, change: &Change) -> Option<Change> {
     use Change::{ChangeCollection, ChangeIndex, MakeCollection, MakeIndex, PutObject};
     let is_earlier = |old: &Change| match (old, change) {
@@ -160,8 +161,8 @@ pub fn replaced(before: &Snapshot, change: &Change) -> Option<Change> {
     }
 }
 
-/// A change without the parts that a dump does not have: ids that a table rewrite replaces, and dropped columns. The
-/// result is only fit for measuring.
+/// Strips from a change the parts that a dump would not contain: dropped columns, and ids that a table rewrite replaces.
+/// Use the result only to measure its size.
 pub fn as_dumped(change: &Change) -> Change {
     const NO_ID: CollectionId = CollectionId(0);
     match change {

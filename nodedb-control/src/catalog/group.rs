@@ -28,21 +28,21 @@ pub enum Source {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Group {
     pub id: CollectionId,
-    /// See [`Group::key`].
+    /// The group's name in the catalog. See [`Group::key`].
     pub name: RelationName,
     pub source: Source,
     pub access: Access,
 }
 
 impl Group {
-    /// Like change streams, groups are in no schema.
+    /// Returns the catalog name of a consumer group. Like change streams, groups belong to no schema.
     pub fn key(name: &str) -> RelationName {
         RelationName::new("", name)
     }
 }
 
 impl Source {
-    /// Whether it is this topic, or a stream that is dropped with this table.
+    /// Whether the source is the topic `table`, or a change stream that is dropped with `table`.
     pub(crate) fn is_of(&self, catalog: &Snapshot, table: CollectionId) -> bool {
         match *self {
             Source::Topic(id) => id == table,
@@ -74,9 +74,9 @@ impl Snapshot {
 pub struct Position {
     /// The next offset of a partition, or the next commit of a stream. For a stream, 0 is its beginning.
     pub next: i64,
-    /// The number of the last consumed event of that commit; 0 if there is none.
+    /// The number of the last consumed event in the commit `next`, or 0 if there is none.
     pub events: i64,
-    /// When a member has moved it last, in microseconds since 1970; 0 if none has.
+    /// The time at which a member last moved the position, in microseconds since 1970, or 0 if none has.
     pub moved_us: i64,
 }
 

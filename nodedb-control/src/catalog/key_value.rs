@@ -9,10 +9,11 @@ use nodedb_types::{
     Collection, Column, DataType, Engine, Failure, Index, Result, SqlState, Value, text,
 };
 
-/// The option that says how long rows live unless an `INSERT` says it.
+/// The name of the table option that sets how long rows live, unless an `INSERT` gives their expiry.
 pub const TTL: &str = "ttl";
 
-/// When a command is answered: `commit`, once it is durable, or `interval`, before that.
+/// The name of the table option that sets when a write is acknowledged. With `commit` that is once it is durable, and with
+/// `interval` it is earlier.
 pub const DURABILITY: &str = "durability";
 
 /// Whether commands on the table are answered before they are durable.
@@ -48,7 +49,8 @@ fn default_of(ttl: &str) -> Result<String> {
     Ok(format!("now() + '{shown}'::interval"))
 }
 
-/// Gives a table the column and its default as its options say. `is_new`: it is about to be made.
+/// Applies the options of a key-value table. `ttl` sets the default of `expires_at`. If `is_new`, the table is about to be
+/// created, and gets that column if it lacks it.
 pub fn apply(collection: &mut Collection, is_new: bool) -> Result<()> {
     if collection.engine != Engine::Kv {
         return Ok(());
@@ -86,7 +88,8 @@ pub fn apply(collection: &mut Collection, is_new: bool) -> Result<()> {
     Ok(())
 }
 
-/// Gives `expires_at` the default that a table's changed options say. Only a default that `ttl` has set in `old` is removed.
+/// Updates the default of `expires_at` after a table's options have changed. An existing default is removed only if `ttl`
+/// set it in `old`.
 pub fn change(collection: &mut Collection, old: &Collection) -> Result<()> {
     if old.options.iter().any(|(name, _)| name == TTL)
         && let Some(column) = collection.expiry()
@@ -106,7 +109,8 @@ pub fn drop_void_ttl(collection: &mut Collection) {
     options.retain(|(name, value)| name != TTL || !is_void(value));
 }
 
-/// Fails with 0A000 for constraints that a row would still break when it has expired.
+/// Fails with 0A000 if a table whose rows expire has a unique index or a foreign key. An expired row could still violate
+/// these constraints.
 pub fn check_constraints<'a>(
     collection: &Collection,
     mut indexes: impl Iterator<Item = &'a Index>,

@@ -18,7 +18,7 @@ use super::{Snapshot, serial};
 /// A literal in a stored definition.
 #[derive(PartialEq)]
 pub struct Reference {
-    /// What has to go if the named object does.
+    /// The definition that contains the literal. It must be dropped if the named object is dropped.
     pub definition: Address,
     pub literal: ObjectLiteral,
 }
@@ -107,7 +107,7 @@ pub fn references(catalog: &Snapshot) -> Vec<Reference> {
     all.0
 }
 
-/// The definitions outside of an object that name it or one of its parts in a literal.
+/// Returns the definitions outside `required` that name it, or one of its parts, in a literal.
 pub(super) fn dependents(catalog: &Snapshot, required: &Address) -> Vec<Address> {
     let required = std::slice::from_ref(required);
     let is_dependent = |reference: &Reference| {
@@ -172,7 +172,8 @@ impl Snapshot {
         Some(Address::part(&table.name, Part::Constraint, &name))
     }
 
-    /// An expression whose literals name the same objects in a stored definition as under this snapshot's search path.
+    /// Rewrites the object literals of an expression for storage, so that they keep naming the objects that they name under
+    /// this snapshot's search path.
     pub(super) fn with_stored_literals(&self, expression: Expr) -> Result<Expr> {
         let mut edits = Edits::default();
         Edits::default().text_with(&expression, &mut |part| {

@@ -19,14 +19,15 @@ const OPTION_BYTES_MAX: usize = 4096;
 #[derive(Clone, PartialEq, Debug)]
 pub struct Model {
     pub id: CollectionId,
-    /// See [`Model::key`].
+    /// The model's name in the catalog. See [`Model::key`].
     pub name: RelationName,
     pub options: Options,
     pub access: Access,
 }
 
 impl Model {
-    /// Models are in no schema, so the string in `embed('name', …)` means the same in every session.
+    /// Returns the catalog name of a model. Models belong to no schema, so the string in `embed('name', …)` means the same
+    /// in every session.
     pub fn key(name: &str) -> RelationName {
         RelationName::new("", name)
     }
@@ -75,16 +76,16 @@ impl fmt::Debug for ApiKey {
 pub struct Options {
     pub provider: Provider,
     pub url: Option<String>,
-    /// Its name at the endpoint. For a local model, its name on the hub or its folder.
+    /// The model's name at the endpoint. For a local model, its name on the hub or its folder.
     pub model: Option<String>,
     pub api_key: Option<ApiKey>,
-    /// 0 until it is known.
+    /// The number of dimensions of the model's vectors, or 0 until it is known.
     pub dimensions: u32,
-    /// Requests name the dimensions, for a model that can shorten its vectors.
+    /// Whether requests include the number of dimensions, for a model that can shorten its vectors.
     pub send_dimensions: bool,
-    /// Texts in one request.
+    /// The number of texts in one request.
     pub batch_size: u32,
-    /// For a whole request to an endpoint, with its connection.
+    /// The timeout for a whole request to the endpoint, including connecting, in milliseconds.
     pub timeout_ms: u32,
 }
 
@@ -108,7 +109,7 @@ pub fn invalid(message: impl Into<String>) -> Failure {
 }
 
 impl Options {
-    /// Those that have a value, as [`Options::set`] reads them.
+    /// Returns the name and value of each option that is set, in the form that [`Options::set`] accepts.
     pub fn list(&self) -> impl Iterator<Item = (&'static str, String)> {
         let all = [
             ("provider", Some(self.provider.name().to_owned())),
@@ -124,7 +125,8 @@ impl Options {
             .filter_map(|(name, value)| Some((name, value?)))
     }
 
-    /// An empty string removes a text. Fails with 22023 for an unknown name or a wrong value, which the error does not quote.
+    /// Sets an option by name. An empty string unsets a text option. Fails with 22023 for an unknown name or an invalid
+    /// value. The error does not quote the value.
     pub fn set(&mut self, name: &str, value: &str) -> Result<()> {
         if value.len() > OPTION_BYTES_MAX {
             return Err(invalid(format!(
@@ -172,7 +174,7 @@ impl Options {
         Ok(())
     }
 
-    /// The most texts of one request.
+    /// The maximum number of texts in one request.
     pub fn texts_max(&self) -> usize {
         (self.batch_size as usize)
             .min(EMBEDDING_REQUEST_ELEMENTS_MAX / self.dimensions.max(1) as usize)
@@ -188,7 +190,7 @@ impl Snapshot {
             })
     }
 
-    /// Fails with 42704 if there is none of this name.
+    /// Looks up a model by name. Fails with 42704 if it does not exist.
     pub fn model(&self, name: &str) -> Result<&Arc<Model>> {
         match self.object(Kind::Model, &Model::key(name)) {
             Some(Object::Model(model)) => Ok(model),

@@ -27,27 +27,28 @@ pub enum Change {
     MakeCollection(Arc<Collection>),
     DropCollection(CollectionId),
     ChangeCollection(Arc<Collection>),
-    /// A collection that it has made has rows that were committed before it.
+    /// The transaction has filled a collection with rows that were committed earlier. Older snapshots cannot see them
+    /// there.
     FillCollection(CollectionId),
-    /// Cores know another definition of a collection now than this.
+    /// The cores have received a new definition of a collection. This is the old definition, which a rollback restores.
     Redefine(Arc<Collection>),
-    /// A collection that has no name: the entries of a unique index, a history, or rows that are copied.
+    /// Creates a collection without a name. It holds the entries of a unique index, a table's history, or copied rows.
     MakeHidden(CollectionId),
     DropHidden(CollectionId),
-    /// An index of a history. It has no row, and [`Change::DropIndex`] drops it.
+    /// Creates an index on a table's history. It has no catalog row, and [`Change::DropIndex`] drops it.
     MakeHiddenIndex(IndexId),
     /// The table of a change stream was truncated, rewritten or given other columns.
     Stream(PendingEvent),
-    /// A new feed of a consumer, or one that has moved to another collection. `undo`: for the cores after a rollback.
+    /// Adds a consumer's feed, or moves it to another collection. `undo` is the step that the cores run after a rollback.
     PutFeed {
         feed: Arc<Stream>,
         undo: Option<SchemaStep>,
     },
     DropFeed(Arc<Stream>),
-    /// Another text for its filter.
+    /// Replaces the text of a change stream's filter.
     ChangeStream(Arc<Stream>),
     MakeIndex(Arc<Index>),
-    /// Another name for one.
+    /// Replaces the definition of an index, for example to rename it.
     ChangeIndex(Arc<Index>),
     DropIndex(IndexId),
     MakeSequence(NodeSequence),
@@ -56,24 +57,24 @@ pub enum Change {
         new: NodeSequence,
     },
     DropSequence(NodeSequence),
-    /// A new object, or another definition of one.
+    /// Creates an object, or replaces its definition.
     PutObject(Object),
     DropObject(Object),
     MakeNamespace(Arc<Namespace>),
     DropNamespace(Arc<str>),
-    /// Also another definition of one.
+    /// Creates a role, or replaces its definition.
     MakeRole(Arc<Role>),
     DropRole(Arc<str>),
-    /// A new database, or another definition of one.
+    /// Creates a database, or replaces its definition.
     PutDatabase(Arc<Database>),
     DropDatabase(DatabaseId),
 }
 
-/// What is not needed any more after a commit, or after a rollback.
+/// A resource that must be cleaned up after schema changes are committed or rolled back.
 pub enum Leftover {
     OfCores(SchemaStep),
     Values(Arc<Values>),
-    /// The events of a collection, unless it still has a stream.
+    /// The event emission of a collection, which is stopped unless the collection still has a stream.
     Events(CollectionId),
 }
 
@@ -155,7 +156,8 @@ impl Pending {
         self.changes.borrow_mut().push((command, change));
     }
 
-    /// Charges the changes that are not charged yet, until they are committed or undone. Fails with 53200.
+    /// Charges the memory of the changes that are not charged yet. The charge lasts until they are committed or undone.
+    /// Fails with 53200.
     pub fn charge(
         &self,
         account: impl FnOnce() -> Arc<MemoryAccount>,
@@ -230,8 +232,8 @@ impl Pending {
         events
     }
 
-    /// Whether a plan from before it may show rows that it hides: it changes privileges, policies, views or routines.
-    /// New objects and temporary objects are in no other session's plan.
+    /// Whether the changes may hide rows that an older plan would still show. That is so if they alter privileges,
+    /// policies, views or routines. New and temporary objects do not count, because no other session's plan uses them.
     pub fn may_restrict(&self, published: &Published) -> bool {
         let changes = self.changes.borrow();
         let old = std::cell::LazyCell::new(|| published.load());
@@ -262,7 +264,7 @@ impl Pending {
             .any(|(_, change)| is_role(change))
     }
 
-    /// Publishes them; gives what is left of them.
+    /// Publishes the pending changes to the catalog. Returns the leftovers that the caller must clean up.
     pub fn commit(
         &self,
         (all, published): (&Catalogs, &Arc<Published>),
@@ -289,7 +291,7 @@ impl Pending {
         steps.collect()
     }
 
-    /// Takes back those of the statements from this number on; gives what is left of them.
+    /// Undoes the changes of the statements from number `from` on. Returns the leftovers that the caller must clean up.
     pub fn undo(&self, from: CommandNumber) -> Vec<Leftover> {
         let mut changes = self.changes.borrow_mut();
         let kept = changes.partition_point(|(command, _)| *command < from);

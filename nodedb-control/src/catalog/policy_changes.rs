@@ -14,16 +14,17 @@ use tokio::sync::watch;
 /// Changes that are remembered. A statement from before them is planned again, whatever it reads.
 const FINISHED_MAX: usize = 256;
 
-/// The number of announced commits that were published or have failed.
+/// A counter of finished commits that change policies, privileges or views. A commit has finished when it is published or
+/// has failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Epoch(u64);
 
 impl Epoch {
-    /// Of work that no policy applies to, or that checks the catalog by itself.
+    /// The epoch for work that no policy applies to, or that checks the catalog itself.
     pub const UNCHECKED: Epoch = Epoch(u64::MAX);
 }
 
-/// The tables of one change. `None` stands for all.
+/// The tables that one policy change affects. `None` means all tables.
 pub type Tables = Option<Vec<CollectionId>>;
 
 #[derive(Default)]
@@ -33,7 +34,8 @@ struct Changes {
     finished: VecDeque<Tables>,
 }
 
-/// See the module.
+/// Tracks the commits that change policies, privileges or views, so that an older plan does not read rows that were
+/// committed under the new rules.
 #[derive(Default)]
 pub struct PolicyChanges {
     changes: watch::Sender<Changes>,
@@ -42,7 +44,7 @@ pub struct PolicyChanges {
     settled: AtomicU64,
 }
 
-/// A running change. Drop it when the catalog is published, or the commit has failed.
+/// A guard for a policy change that is being committed. Drop it when the catalog is published or the commit has failed.
 pub struct Announced<'a> {
     changes: &'a PolicyChanges,
     tables: Tables,
@@ -57,7 +59,7 @@ impl PolicyChanges {
         Epoch(self.epoch.load(Ordering::SeqCst))
     }
 
-    /// Must be called before a snapshot can hold the commit.
+    /// Announces a commit that changes the policies of `tables`. It must be called before any snapshot can see the commit.
     pub fn announce(&self, tables: Tables) -> Announced<'_> {
         self.changes.send_modify(|changes| {
             changes.running.push(tables.clone());

@@ -39,7 +39,7 @@ pub(super) fn put_of_table(definition: &mut Map<String, Json>, own: &TableProper
     definition.insert(MEMBER.to_owned(), json);
 }
 
-/// `None` if the member is malformed.
+/// Reads a table's properties from its JSON definition. Returns `None` if they are malformed.
 pub(super) fn of_table(definition: &Json) -> Option<TableProperties> {
     let own = &definition[MEMBER];
     Some(TableProperties {
@@ -174,7 +174,7 @@ pub(super) fn put_of_index(definition: &mut Map<String, Json>, own: &IndexProper
     definition.insert(MEMBER.to_owned(), json);
 }
 
-/// `None` if the member is malformed.
+/// Reads an index's properties from its JSON definition. Returns `None` if they are malformed.
 pub(super) fn of_index(definition: &Json) -> Option<IndexProperties> {
     let own = &definition[MEMBER];
     let exclusion = match &own["exclusion"] {

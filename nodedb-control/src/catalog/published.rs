@@ -12,7 +12,7 @@ use tokio::sync::futures::Notified;
 
 use super::Snapshot;
 
-/// The newest snapshot of one database.
+/// The newest catalog snapshot of one database.
 #[derive(Debug)]
 pub struct Published {
     pub database: DatabaseId,
@@ -38,7 +38,7 @@ impl Published {
             .clone()
     }
 
-    /// The newest snapshot's version, without taking it.
+    /// Returns the version of the newest catalog snapshot, without loading the snapshot.
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
@@ -115,7 +115,7 @@ impl Catalogs {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// That of [`DatabaseId::DEFAULT`].
+    /// The catalog of the default database, [`DatabaseId::DEFAULT`].
     pub fn default_database(&self) -> &Arc<Published> {
         &self.default
     }
@@ -147,12 +147,13 @@ impl Catalogs {
         self.changed.notified()
     }
 
-    /// An empty catalog for a database that is being created. The change that adds that database lists it.
+    /// Creates an empty catalog for a database that is being created. It is not registered until the change that adds the
+    /// database is published.
     pub fn unlisted(&self, id: DatabaseId) -> Arc<Published> {
         Published::new(self.lock().numbered(self.shared().empty_beside(id)))
     }
 
-    /// Replaces the newest snapshot of a database by what `next` makes of it.
+    /// Replaces the newest snapshot of a database with the result of applying `next` to it.
     pub fn change(&self, of: &Arc<Published>, next: impl FnOnce(Snapshot) -> Snapshot) {
         let (mut all, shared) = (self.lock(), self.shared());
         // A catalog that is not listed has missed the changes of roles.
@@ -165,7 +166,8 @@ impl Catalogs {
         self.changed.notify_waiters();
     }
 
-    /// Publishes that an index is invalid, so that statements are bound again. False if that was known.
+    /// Marks an index as invalid in all catalogs, so that statements are bound again. Returns false if it was already
+    /// marked.
     pub fn invalidate_index(&self, id: IndexId) -> bool {
         let mut all = self.lock();
         if all.invalid_indexes.contains(&id) {
@@ -179,7 +181,7 @@ impl Catalogs {
         true
     }
 
-    /// Publishes catalogs that were read anew. `succeed` gets each with its predecessor.
+    /// Publishes catalogs that were reloaded. `succeed` is called with each new snapshot and the snapshot that it replaces.
     pub fn replace(&self, read: Vec<Snapshot>, succeed: impl Fn(Snapshot, &Snapshot) -> Snapshot) {
         let (mut all, first) = (self.lock(), read.first().cloned());
         for snapshot in read {

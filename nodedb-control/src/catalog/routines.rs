@@ -34,7 +34,7 @@ impl Snapshot {
             .filter(move |routine| routine.name == *name)
     }
 
-    /// By its [`Routine::key`].
+    /// Looks up a routine by its [`Routine::key`].
     pub fn routine(&self, key: &RelationName) -> Option<&Arc<Routine>> {
         self.object(Kind::Routine, key)?.as_routine()
     }
@@ -90,8 +90,8 @@ impl Snapshot {
         })
     }
 
-    /// An expression of a table's or a domain's definition as it is stored (Q2). Stored names are not checked again, so it
-    /// fails with 42501 if it names a schema that the role may not use.
+    /// Qualifies the routine calls in an expression with their schemas, for storage in a table's or a domain's definition
+    /// (Q2). Fails with 42501 if it names a schema that the role may not use, because stored names are not checked again.
     pub fn with_routine_schemas(&self, expression: &Expr) -> Result<Expr> {
         self.check_schemas_in(expression)?;
         let (mut is_changed, mut checked) = (false, Ok(()));
@@ -207,12 +207,14 @@ pub fn callers_of_routine(catalog: &Snapshot, routine: &Routine) -> Vec<Address>
     callers(catalog, routine.id, &[&*routine.name])
 }
 
-/// The same for a routine or an extension by its id, and the names by which it is called.
+/// Returns the definitions that call a routine, or a function of an extension. `id` identifies the routine or the
+/// extension, and `names` are the function names to look for.
 pub(super) fn callers(catalog: &Snapshot, id: CollectionId, names: &[&str]) -> Vec<Address> {
     search(catalog, None, id, names)
 }
 
-/// The definitions that would call a routine which has just got its name, or in which it makes a call ambiguous.
+/// Returns the definitions that a new or renamed routine would affect: one of their calls would now resolve to it, or
+/// become ambiguous.
 pub fn captured_by(catalog: &Snapshot, before: &Snapshot, routine: &Routine) -> Vec<Address> {
     search(catalog, Some(before), routine.id, &[&*routine.name])
 }

@@ -25,11 +25,11 @@ pub(super) const RUN_COLUMNS: [(&str, DataType, bool); 6] = [
     ("result", DataType::Text(None), false),
 ];
 
-/// What becomes of runs that could not start in time.
+/// The policy for scheduled runs that could not start in time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Missed {
     Skip,
-    /// Only the latest is made up for.
+    /// Only the latest missed run is executed.
     Once,
     All,
 }
@@ -55,24 +55,25 @@ pub struct Schedule {
     pub name: RelationName,
     pub access: Access,
     pub timing: Timing,
-    /// When it got this timing, in seconds since 1970. Only later times are due.
+    /// The time at which the schedule got its current timing, in seconds since 1970. Only later times are due.
     pub since: i64,
     pub missed: Missed,
     pub timeout_us: Option<i64>,
     /// The number of runs that are kept; at least one.
     pub history: u32,
     pub search_path: String,
-    /// Its names are resolved at each run, like those in the body of a function.
+    /// The SQL statement to run. Its names are resolved at each run, like those in the body of a function.
     pub statement: String,
 }
 
 impl Schedule {
-    /// The first due time after that of the last run.
+    /// Returns the first due time after `last`, the due time of the previous run.
     pub fn next(&self, last: Option<i64>) -> Option<i64> {
         self.timing.next(last.unwrap_or(self.since).max(self.since))
     }
 
-    /// The due time to handle at `now`, if `next` has passed, and whether its statement runs.
+    /// Chooses the due time to handle at `now`, given that `next` has passed. Also returns whether the statement runs for
+    /// that time.
     pub fn choose(&self, next: i64, now: i64) -> (i64, bool) {
         if self.missed == Missed::All {
             return (next, true);
@@ -101,7 +102,7 @@ impl Snapshot {
         }
     }
 
-    /// The schedule that a name in a statement means, whether there is one or not.
+    /// Resolves a schedule's name as written in a statement, whether or not the schedule exists.
     pub fn schedule_name(&self, written: &ObjectName) -> Result<RelationName> {
         let (schema, name) = name::relation(written)?;
         self.check_uses(schema.as_deref())?;
@@ -111,10 +112,10 @@ impl Snapshot {
     }
 }
 
-/// A row of the history.
+/// One run of a schedule, as a row of `sys.schedule_runs`.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Run {
-    /// In seconds since 1970.
+    /// The time at which the run was due, in seconds since 1970.
     pub due: i64,
     pub started_us: Option<i64>,
     pub duration_us: Option<i64>,

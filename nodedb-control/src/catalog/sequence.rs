@@ -64,44 +64,44 @@ impl State {
     }
 }
 
-/// A call of `nextval`.
+/// The result of one call of `nextval`.
 pub struct Taken {
     pub value: i64,
     /// The number of the call.
     pub call: u64,
-    /// Where the sequence stood.
+    /// The sequence's position before the call.
     pub before: Position,
 }
 
-/// What a reservation will cover once it is on disk.
+/// A range of sequence values that is reserved once its row is on disk.
 pub(crate) struct Reservation {
     pub position: Position,
     covered: u64,
     epoch: u64,
 }
 
-/// The values of a sequence, shared by all sessions.
+/// The current position and reservation of a sequence, shared by all sessions.
 #[derive(Debug)]
 pub struct Values {
-    /// Key of their row in `sys.sequence_values`.
+    /// The key of the sequence's row in `sys.sequence_values`.
     pub(crate) id: u32,
     state: Mutex<State>,
-    /// Held while the row is written.
+    /// The state of the sequence's row on disk. The lock is held while the row is written.
     pub(crate) row: futures::lock::Mutex<Row>,
 }
 
-/// What there is on disk.
+/// The state of a sequence's row in `sys.sequence_values`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Row {
-    /// Nothing yet: the definition says where the sequence begins.
+    /// The row is not written yet, so the definition says where the sequence begins.
     None,
     Written,
-    /// Deleted for good.
+    /// The row is permanently deleted.
     Gone,
 }
 
 impl Values {
-    /// `position`: as its row says, `None` when it has none yet.
+    /// Creates the state of a sequence. `position` comes from its stored row, and is `None` if it has no row yet.
     pub fn new(definition: &Sequence, position: Option<Position>) -> Arc<Values> {
         let row = match position {
             Some(_) => Row::Written,
@@ -129,7 +129,7 @@ impl Values {
         })
     }
 
-    /// The same values once more, for calls that nobody else is to notice.
+    /// Returns an independent copy of the sequence's state, for calls that no other session should notice.
     pub fn copy(&self) -> Arc<Values> {
         Values::of(self.id, *self.lock(), Row::Gone)
     }
@@ -142,7 +142,7 @@ impl Values {
         self.lock().position
     }
 
-    /// Calls of `nextval` that need no further reservation.
+    /// The number of further `nextval` calls that the current reservation covers.
     pub fn reserved(&self) -> u64 {
         let state = self.lock();
         state.covered.saturating_sub(state.calls)
@@ -166,7 +166,7 @@ impl Values {
         })
     }
 
-    /// Goes to a position; gives the number of the call.
+    /// Moves the sequence to a position, and returns the number of this call.
     pub fn set(&self, position: Position) -> u64 {
         let mut state = self.lock();
         state.uncover();
@@ -175,7 +175,8 @@ impl Values {
         state.calls
     }
 
-    /// Goes back to where it was before the last `calls` calls, unless there were others since.
+    /// Undoes the last `calls` calls by resetting the sequence to `before`. Does nothing if another call came after the
+    /// call `last`.
     pub(crate) fn give_back(&self, last: u64, calls: u64, before: Position) {
         let mut state = self.lock();
         if state.calls == last {
@@ -185,8 +186,8 @@ impl Values {
         }
     }
 
-    /// Whether the calls up to `call` are reserved, and whether the caller must now renew the reservation in the
-    /// background. It calls [`Values::end_renewal`] afterwards.
+    /// Returns whether the calls up to `call` are reserved, and whether the caller must now renew the reservation in the
+    /// background. After renewing, the caller calls [`Values::end_renewal`].
     pub(crate) fn coverage(&self, call: u64) -> (bool, bool) {
         let mut state = self.lock();
         let left = state.covered.saturating_sub(state.calls);
@@ -200,7 +201,7 @@ impl Values {
         self.lock().is_renewing = false;
     }
 
-    /// The next reservation; `None` when the call is covered.
+    /// Computes the next reservation. Returns `None` if the current one already covers `call`.
     pub(crate) fn plan(
         &self,
         definition: &Sequence,
@@ -231,7 +232,7 @@ impl Values {
         })
     }
 
-    /// A reservation is on disk.
+    /// Records that a reservation has been written to disk.
     pub(crate) fn written(&self, reservation: &Reservation) {
         let mut state = self.lock();
         if state.epoch == reservation.epoch {
@@ -247,7 +248,8 @@ impl Values {
         ]
     }
 
-    /// Where it stands, if more than that is reserved. That is not any longer then.
+    /// Gives up the unused part of the reservation and returns the sequence's current position. Returns `None` if no unused
+    /// values were reserved.
     pub(crate) fn release(&self) -> Option<Position> {
         let mut state = self.lock();
         (state.covered > state.calls).then(|| {
@@ -257,7 +259,7 @@ impl Values {
     }
 }
 
-/// A row of `sys.sequences`.
+/// Encodes a sequence as its row in `sys.sequences`.
 pub fn sequence_row(s: &Sequence, database: DatabaseId) -> Result<Vec<Value>> {
     let mut definition = json!({
         "type": s.data_type.spelling(),

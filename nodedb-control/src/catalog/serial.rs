@@ -10,7 +10,7 @@ use nodedb_types::sequence::Sequence;
 use nodedb_types::{DataType, RelationName, SequenceId};
 use sqlparser::ast::{self, Expr, FunctionArg, FunctionArgExpr, FunctionArguments};
 
-/// A sequence as it is without options.
+/// Creates the definition of a sequence with the default options.
 pub fn new(name: RelationName) -> Sequence {
     Sequence {
         id: SequenceId(0),
@@ -30,7 +30,8 @@ pub fn new(name: RelationName) -> Sequence {
     }
 }
 
-/// A sequence as a default names it: what is kept means the same to every session.
+/// Returns the `regclass` literal that names a sequence in a stored column default. It means the same sequence in every
+/// session.
 pub(crate) fn literal(name: &RelationName) -> Sql {
     let shown = match name.schema() {
         PUBLIC => quoted(name),
@@ -39,13 +40,13 @@ pub(crate) fn literal(name: &RelationName) -> Sql {
     sql!("{}::regclass", Sql::string(&shown))
 }
 
-/// The relation that a name in a default means which the catalog keeps.
+/// Resolves a relation name in a stored column default. A name without a schema is in `public`.
 pub fn kept(schema: Option<&str>, name: &str) -> RelationName {
     RelationName::new(schema.unwrap_or(PUBLIC), name)
 }
 
-/// The sequences that a default calls, and its text with their names as the catalog keeps them. `meant`: the
-/// relation that a schema and a name mean.
+/// Returns the sequences that a column default calls, and the default's text with their names in stored form. `meant`
+/// resolves an optional schema and a name to a relation.
 pub fn called(
     default: &str,
     meant: impl Fn(Option<&str>, &str) -> RelationName,

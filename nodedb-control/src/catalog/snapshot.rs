@@ -36,7 +36,7 @@ use super::object::{Kind, Object};
 use super::sequence::Values;
 use super::stream_history::History;
 
-/// A sequence with its values, which are the same in every snapshot.
+/// A sequence's definition together with its value state, which all catalog snapshots share.
 #[derive(Clone, Debug)]
 pub struct NodeSequence {
     pub definition: Arc<Sequence>,
@@ -44,7 +44,7 @@ pub struct NodeSequence {
 }
 
 impl NodeSequence {
-    /// One that nobody has called yet.
+    /// Creates a sequence that has not returned any value yet.
     pub fn new(definition: Sequence) -> NodeSequence {
         NodeSequence {
             values: Values::new(&definition, None),
@@ -53,8 +53,8 @@ impl NodeSequence {
     }
 }
 
-/// The catalog as of one moment, as a session with this search path sees it. Cheap to share; changed by
-/// making another.
+/// An immutable version of the catalog, as a session with a given search path sees it. It is cheap to share, and a change
+/// creates a new snapshot.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     /// It differs between any two catalogs of a node that are published. The plan cache compares it.
@@ -66,13 +66,13 @@ pub struct Snapshot {
     /// Each change starts a new one.
     cache: Arc<nodedb_expr::catalog::CatalogCache>,
     path: Arc<SearchPath>,
-    /// Who looks names up; `None`: the node itself.
+    /// The role that resolves names in this snapshot. `None` means the node itself.
     pub(super) role: Option<RoleId>,
 }
 
 #[derive(Clone, Default, Debug)]
 pub struct Objects {
-    /// Set once something was said of `public`.
+    /// The definition of the schema `public`. `None` until a statement has changed that schema.
     public: Option<Arc<Namespace>>,
     is_public_dropped: bool,
     namespaces: BTreeMap<Arc<str>, Arc<Namespace>>,
@@ -88,7 +88,7 @@ pub struct Objects {
     histories: BTreeMap<StreamId, History>,
     sequences: BTreeMap<RelationName, NodeSequence>,
     sequence_names: HashMap<SequenceId, RelationName>,
-    /// Those of `sys.objects`.
+    /// The objects stored in `sys.objects`, by kind and name.
     by_kind: BTreeMap<Kind, BTreeMap<RelationName, Object>>,
     type_names: HashMap<CollectionId, RelationName>,
     trees: partitions::Trees,
@@ -148,7 +148,7 @@ impl Snapshot {
         self.version
     }
 
-    /// The same for a session that looks names up elsewhere.
+    /// Returns a copy of this snapshot that resolves names with the given search path and role.
     #[must_use]
     pub fn along(&self, path: &Arc<SearchPath>, role: RoleId) -> Snapshot {
         Snapshot {
@@ -179,21 +179,21 @@ impl Snapshot {
         }
     }
 
-    /// The relation that a name in a statement means, whether there is one or not.
+    /// Resolves a relation name from a statement. The relation need not exist.
     pub fn relation(&self, name: &ast::ObjectName) -> Result<RelationName> {
         let (schema, name) = name::relation(name)?;
         self.check_uses(schema.as_deref())?;
         Ok(self.find(schema.as_deref(), &name))
     }
 
-    /// The same for a name in a text, as functions take it.
+    /// Parses and resolves a relation name that is given as text, as in a function argument. The relation need not exist.
     pub fn relation_in(&self, text: &str) -> Result<RelationName> {
         let (schema, name) = nodedb_expr::name::relation_name(text)?;
         self.check_uses(schema.as_deref())?;
         Ok(self.find(schema.as_deref(), &name))
     }
 
-    /// The same for a name by itself.
+    /// Resolves a relation name, using the search path if `schema` is `None`. The relation need not exist.
     pub fn find(&self, schema: Option<&str>, name: &str) -> RelationName {
         let is_seen = |name: &RelationName| self.has_relation(name) && self.uses(name.schema());
         nodedb_query::find_relation(&self.path, schema, name, is_seen)
@@ -239,7 +239,7 @@ impl Snapshot {
         self.namespaces.get(name)
     }
 
-    /// `public`, unless it was dropped.
+    /// Returns the schema `public`, or `None` if it was dropped.
     pub fn public(&self) -> Option<Arc<Namespace>> {
         let known = || {
             self.public
@@ -249,7 +249,7 @@ impl Snapshot {
         (!self.is_public_dropped).then(known)
     }
 
-    /// A schema that has a row, or could have one.
+    /// Looks up a schema by name. It finds `public` even if that has no catalog row yet, but finds no temporary schema.
     pub fn schema(&self, name: &str) -> Option<Arc<Namespace>> {
         match name {
             PUBLIC => self.public(),
@@ -277,7 +277,7 @@ impl Snapshot {
         next
     }
 
-    /// The schemas that were made, and those of temporary tables.
+    /// Returns the schemas that users have created, and the schemas of temporary tables.
     pub fn all_namespaces(&self) -> Vec<Arc<Namespace>> {
         let mut all: Vec<Arc<Namespace>> = self.namespaces.values().cloned().collect();
         let collections = self
@@ -293,7 +293,7 @@ impl Snapshot {
         all
     }
 
-    /// The same under another version.
+    /// Returns this snapshot with the given version number.
     #[must_use]
     pub fn with_version(mut self, version: u64) -> Snapshot {
         self.version = version;
@@ -331,7 +331,7 @@ impl Snapshot {
         next
     }
 
-    /// Without the collection, its indexes and its streams.
+    /// Returns this snapshot without the given collection, its indexes and its streams.
     #[must_use]
     pub fn without_collection(self, id: CollectionId) -> Snapshot {
         let mut next = self.next();
@@ -360,21 +360,23 @@ impl Snapshot {
         next
     }
 
-    /// A catalog that was read anew, as the successor of another.
+    /// Makes a reloaded catalog the successor of `before`, by copying the timestamps that `with_filled` has recorded there.
     #[must_use]
     pub fn succeeding(mut self, before: &Snapshot) -> Snapshot {
         self.filled = before.filled.clone();
         self
     }
 
-    /// With the moment at which a transaction has published collections with rows that are not its own.
+    /// Records that these collections were filled in separate commits, and were published by a transaction that committed
+    /// at `at`.
     #[must_use]
     pub fn with_filled(mut self, ids: &[CollectionId], at: CommitTs) -> Snapshot {
         self.filled.extend(ids.iter().map(|id| (*id, at)));
         self
     }
 
-    /// Whether the collection holds rows that a transaction with this snapshot should see, and cannot.
+    /// Whether the collection was filled and published after `snapshot`. A transaction with that snapshot cannot see the
+    /// rows that it should see there.
     pub fn is_filled_after(&self, id: CollectionId, snapshot: CommitTs) -> bool {
         self.filled.get(&id).is_some_and(|at| *at > snapshot)
     }
@@ -442,7 +444,7 @@ impl Snapshot {
         self.histories.get(&stream).cloned().unwrap_or_default()
     }
 
-    /// With a new sequence, or another definition of one.
+    /// Returns this snapshot with the sequence added, or with its definition replaced.
     #[must_use]
     pub fn with_sequence(self, sequence: NodeSequence) -> Snapshot {
         let mut next = self.next();
@@ -463,7 +465,7 @@ impl Snapshot {
         next
     }
 
-    /// With a new object, or another definition of one.
+    /// Returns this snapshot with the object added, or with its definition replaced.
     #[must_use]
     pub fn with_object(self, object: Object) -> Snapshot {
         let mut next = self.next();
@@ -493,7 +495,7 @@ impl Snapshot {
         self.by_kind.get(&kind)?.get(name)
     }
 
-    /// Those of one kind, in the order of their names, from this name on.
+    /// Iterates over the objects of one kind in name order, starting at `name`.
     pub(super) fn objects_from(
         &self,
         kind: Kind,
@@ -528,7 +530,7 @@ impl Snapshot {
         name.and_then(|name| self.sequence(name))
     }
 
-    /// Those that belong to the columns of a collection.
+    /// Iterates over the sequences that the columns of a collection own.
     pub fn sequences_of(&self, collection: CollectionId) -> impl Iterator<Item = &NodeSequence> {
         self.all_sequences().filter(move |sequence| {
             let owner = sequence.definition.owner;
@@ -540,7 +542,7 @@ impl Snapshot {
         self.sequences.values()
     }
 
-    /// The 42809 for a name that another kind of relation has than is `wanted`.
+    /// Returns a 42809 error if `name` belongs to a relation that is not of the `wanted` kind.
     pub fn of_other_kind(&self, name: &RelationName, wanted: &str) -> Option<Failure> {
         let (kind, command) = if let Some(collection) = self.collection(name) {
             match collection.materialized {
@@ -573,7 +575,7 @@ impl Snapshot {
         self.names.get(&id).and_then(|name| self.collection(name))
     }
 
-    /// The collection, or 42P01 with the closest name as hint.
+    /// Looks up a collection by name. Fails with 42P01 if there is none, with the most similar name as a hint.
     pub fn require(&self, name: &RelationName) -> Result<&Arc<Collection>> {
         self.collection(name).ok_or_else(|| {
             if nodedb_query::is_system_relation(name.schema(), name) {
@@ -600,7 +602,7 @@ impl Snapshot {
         self.indexes.get(name)
     }
 
-    /// The table of an index, which may be that of its primary key.
+    /// Returns the table that an index belongs to. `name` may also be the index of a primary key.
     pub fn table_of_index(&self, name: &RelationName) -> Option<&Arc<Collection>> {
         match self.index(name) {
             Some(index) => self.collection_by_id(index.collection),
@@ -616,14 +618,15 @@ impl Snapshot {
         names.filter_map(|name| self.indexes.get(name))
     }
 
-    /// The same, oldest first. Copies are made in this order, because a text search uses the oldest index that fits.
+    /// Returns the indexes of a collection, oldest first. Indexes are copied in this order, because a text search uses the
+    /// oldest index that fits.
     pub fn indexes_by_age(&self, collection: CollectionId) -> Vec<&Arc<Index>> {
         let mut all: Vec<_> = self.indexes_of(collection).collect();
         all.sort_by_key(|index| index.id.0);
         all
     }
 
-    /// The foreign keys that refer to a collection, each with its own.
+    /// Iterates over the foreign keys that reference a collection, each paired with its referencing table.
     pub fn references_to(
         &self,
         to: CollectionId,
@@ -638,7 +641,7 @@ impl Snapshot {
         self.streams.get(name)
     }
 
-    /// With its feeds.
+    /// Iterates over the change streams of a collection, including the hidden streams (feeds) of consumers.
     pub fn streams_of(&self, collection: CollectionId) -> impl Iterator<Item = &Arc<Stream>> {
         self.streams
             .values()
@@ -694,7 +697,7 @@ pub trait SessionTables: Send + Sync {
         0
     }
 
-    /// `ndb_consumers`.
+    /// Returns the virtual table `ndb_consumers`, if it is available.
     fn consumers(
         self: Arc<Self>,
         _: Arc<Snapshot>,
@@ -710,7 +713,7 @@ pub struct SessionCatalog {
     pub settings: Vec<Setting>,
     pub sessions: Arc<dyn SessionTables>,
     pub files: Option<Arc<dyn Files>>,
-    /// With whose rights statements are bound.
+    /// The role and privileges with which statements are bound.
     pub who: Arc<Authority>,
 }
 

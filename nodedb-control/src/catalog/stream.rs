@@ -55,7 +55,8 @@ impl Snapshot {
     }
 }
 
-/// At least one table. Fails with 42704 if there is no such stream, and with 42501 unless the role may read all of them.
+/// Returns the tables of a change stream, which has at least one. Fails with 42704 if there is no such stream, and with
+/// 42501 unless the role may read all of its tables.
 pub fn readable(catalog: &Snapshot, who: &Authority, name: &str) -> Result<Vec<Captured>> {
     let all = catalog.captured(name);
     if all.is_empty() {
@@ -111,7 +112,7 @@ pub fn may_read(who: &Authority, stream: &Stream, table: &Collection, part: Part
             .any(|part| access.allows_part(*part, who).has(Privilege::Select))
 }
 
-/// `None` for a stream that has no options, and so no row.
+/// Builds a stream's row of `sys.stream_options`. `None` if the stream has no options, and so no row.
 pub fn options_row(stream: &Stream) -> Result<Option<Vec<Value>>> {
     let options = &stream.options;
     let definition = json!({

@@ -49,23 +49,24 @@ pub const FIRST_NUMBER: u32 = 1;
 /// A committed change of a stream's table.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// Entries of a stream are numbered without gaps.
+    /// The entry's number in its stream's history. The numbers have no gaps.
     pub number: u32,
     pub event: TableEvent,
     pub commit_ts: CommitTs,
     /// The table before the transaction, with its privileges.
     pub before: Arc<Collection>,
-    /// The types of its columns as they were. They may have been changed or dropped since.
+    /// The user-defined types of the table's columns, as they were before the change. They may have been changed or dropped
+    /// since.
     pub types: Vec<Arc<UserType>>,
 }
 
 /// The entries that a stream keeps, oldest first.
 pub type History = Arc<[Entry]>;
 
-/// An entry whose transaction has not committed.
+/// An entry of a stream's history whose transaction has not committed yet.
 #[derive(Clone, Debug)]
 pub struct PendingEvent {
-    /// With the collection that holds the rows after the change.
+    /// The stream, pointing to the collection that holds the rows after the change.
     pub stream: Arc<Stream>,
     pub(crate) number: u32,
     pub(crate) event: TableEvent,
@@ -118,7 +119,7 @@ pub(crate) fn row(pending: &PendingEvent) -> Result<Vec<Value>> {
     Ok(row)
 }
 
-/// The table of an entry and its types, from the columns after `event`.
+/// Decodes the table definition and its types from a row of `sys.stream_history`. `row` holds the columns after `event`.
 pub(crate) fn read_table(row: &[Value]) -> Result<(Arc<Collection>, Vec<Arc<UserType>>)> {
     let table = Arc::new(system::read_collection(row)?);
     let definition = row
@@ -140,7 +141,7 @@ pub(crate) fn read_table(row: &[Value]) -> Result<(Arc<Collection>, Vec<Arc<User
     ))
 }
 
-/// The catalog with the entries of a transaction that has committed.
+/// Adds the events of a committed transaction to the stream histories of `catalog`, and returns it.
 pub(super) fn with_committed(
     mut catalog: Snapshot,
     events: Vec<PendingEvent>,
@@ -165,11 +166,12 @@ pub(super) fn with_committed(
     catalog
 }
 
-/// Stands for every schema change in [`Commits`]. Live queries wait for these, because a transaction may restrict a role
-/// and write rows.
+/// The stream id under which [`Commits`] lists every schema change. Live queries wait for these commits, because one
+/// transaction may both restrict a role and write rows.
 pub const ANY_STREAM: StreamId = StreamId(u32::MAX);
 
-/// Commits with entries that are not published yet: the stream, and a timestamp below the commit's.
+/// The commits whose stream history entries are not published in the catalog yet. Each is listed by its stream and a
+/// timestamp below its commit timestamp.
 #[derive(Default)]
 pub struct Commits(watch::Sender<BTreeSet<(StreamId, CommitTs)>>);
 
@@ -184,7 +186,7 @@ impl Commits {
     }
 }
 
-/// An announced commit. Drop it when the commit is published or has failed.
+/// A guard that keeps a commit listed in [`Commits`]. Drop it when the commit is published or has failed.
 pub struct Announced<'a> {
     commits: &'a Commits,
     keys: Vec<(StreamId, CommitTs)>,

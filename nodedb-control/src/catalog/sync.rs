@@ -29,7 +29,8 @@ use serde_json::{Value as Json, json};
 
 use super::Snapshot;
 
-/// Columns of `sys.sync`. `time_us` of stamps is the row's version. A row with `expires` is deleted after a retention.
+/// The columns of `sys.sync`. In a row of stamps, `time_us` is the version of the synced row. A row with `expires` set is
+/// deleted after a retention period.
 pub(crate) const COLUMNS: [(&str, DataType, bool); 4] = [
     ("key", DataType::Bytea, true),
     ("time_us", DataType::Int8, true),
@@ -62,7 +63,7 @@ impl Kind {
         .concat()
     }
 
-    /// The reverse of [`Kind::key`].
+    /// Splits a key of `sys.sync` into its kind, database, object and remaining bytes. It is the inverse of [`Kind::key`].
     pub fn parse(key: &[u8]) -> Option<(Kind, DatabaseId, CollectionId, &[u8])> {
         let (first, rest) = key.split_first()?;
         let kinds = [
@@ -85,7 +86,8 @@ impl Kind {
     }
 }
 
-/// Bytes of any length as the last part of a key. The first byte is kept.
+/// Shortens bytes of any length so that they fit as the last part of a key. A long input becomes a prefix plus a hash, so
+/// its first byte is always kept.
 pub fn shortened(part: &[u8]) -> Vec<u8> {
     match part.len() < PART_BYTES_MAX {
         true => part.to_vec(),
@@ -97,7 +99,7 @@ pub fn shortened(part: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The key of the stamps of the row with these key bytes.
+/// Returns the `sys.sync` key under which the sync stamps of a table row are stored. `row_key` is the row's encoded key.
 pub fn stamps_key(database: DatabaseId, table: &Collection, row_key: &[u8]) -> Vec<u8> {
     let epoch = table.properties.synced.as_ref().map_or(0, |own| own.epoch);
     Kind::Stamps.key(
@@ -107,11 +109,12 @@ pub fn stamps_key(database: DatabaseId, table: &Collection, row_key: &[u8]) -> V
     )
 }
 
-/// This bit of a table's epoch says that its stamps are spread. An epoch from before that was possible lacks it, and its
-/// stamps stay on shard 0.
+/// The bit of a table's sync epoch which says that its stamps are spread over the shards. Epochs from before that feature
+/// lack the bit, and their stamps stay on shard 0.
 pub const SPREAD_EPOCH: u64 = 1 << 62;
 
-/// The shard of the row of `sys.sync` with this key. Stamps are usually on the shard of their row.
+/// Returns the shard that stores the `sys.sync` row with this key. Stamps are usually on the same shard as the table row
+/// that they describe.
 pub fn shard_of(key: &[u8], seed: u64, shards: u16) -> ShardId {
     let stamps = Kind::parse(key).filter(|(kind, ..)| *kind == Kind::Stamps);
     match stamps.and_then(|(.., rest)| rest.split_first_chunk()) {
@@ -122,25 +125,26 @@ pub fn shard_of(key: &[u8], seed: u64, shards: u16) -> ShardId {
     }
 }
 
-/// A value that has lost, or a change of a subscription that the server has refused.
+/// A sync conflict: a value that lost against another write, or a subscription's change that the server refused.
 #[derive(Serialize, Deserialize)]
 pub struct Conflict {
-    /// JSON text, like `value`.
+    /// The primary key of the affected row, as JSON text. `value` is JSON text too.
     pub key: String,
-    /// `None` for a whole change.
+    /// The position of the affected column. `None` if the conflict concerns a whole change.
     pub column: Option<usize>,
     pub value: Option<String>,
     pub reason: String,
-    /// Empty for a write of the server.
+    /// The id of the replica that made the write. Empty if the server made it.
     pub replica: String,
     pub role: u32,
-    /// The role has sent this very value.
+    /// Whether `role` itself pushed exactly this value.
     pub is_pushed: bool,
     pub written_us: u64,
     pub detail: Option<String>,
 }
 
-/// The columns of a subscribed table that it shares with the server. It computes the others itself.
+/// Returns the positions of the columns that a subscribed table shares with the server. The replica computes the other
+/// columns itself.
 pub fn shared_columns(table: &Collection) -> Vec<usize> {
     let is_embedded = |at: usize| {
         table
@@ -184,7 +188,7 @@ fn percent_decoded(text: &str) -> Option<String> {
 }
 
 impl Endpoint {
-    /// Fails with 22023. The message does not quote the text.
+    /// Parses a connection string. Fails with 22023 if it is invalid, without quoting it in the message.
     pub fn parse(connection: &Connection) -> Result<Endpoint> {
         Endpoint::read(&connection.0).ok_or_else(|| {
             Failure::new(SqlState::InvalidParameterValue, "invalid connection string").with_hint(

@@ -46,10 +46,11 @@ pub const COLLECTIONS: CollectionId = CollectionId(1);
 pub const INDEXES: CollectionId = CollectionId(2);
 pub const STREAMS: CollectionId = CollectionId(3);
 pub const COUNTERS: CollectionId = CollectionId(4);
-/// Two transactions that make a relation of one name meet here.
+/// The id of `sys.names`. Two transactions that create relations with the same name conflict on a row of this table.
 pub const NAMES: CollectionId = CollectionId(5);
 pub const SEQUENCES: CollectionId = CollectionId(6);
-/// Written outside of transactions, so that nobody waits for one to get a value.
+/// The id of `sys.sequence_values`. It is written outside of transactions, so getting a sequence value never waits for a
+/// transaction.
 pub const SEQUENCE_VALUES: CollectionId = CollectionId(7);
 
 pub const OBJECTS: CollectionId = CollectionId(8);
@@ -59,7 +60,7 @@ pub const AUDIT: CollectionId = CollectionId(11);
 pub const STREAM_HISTORY: CollectionId = CollectionId(12);
 pub const CONSUMERS: CollectionId = CollectionId(13);
 pub const DEAD_LETTERS: CollectionId = CollectionId(14);
-/// Replies over HTTP that are kept for the case that the request comes again.
+/// The id of `sys.replies`, which keeps HTTP replies in case a client repeats its request.
 pub const REPLIES: CollectionId = CollectionId(16);
 pub const PARTITIONS: CollectionId = CollectionId(17);
 pub const GROUP_POSITIONS: CollectionId = CollectionId(18);
@@ -67,7 +68,7 @@ pub const SCHEDULE_RUNS: CollectionId = CollectionId(19);
 pub const STREAM_OPTIONS: CollectionId = CollectionId(20);
 pub const SYNC: CollectionId = CollectionId(24);
 
-/// The key of one of the numbered rows that belong to an object.
+/// Builds the key of a numbered row that belongs to the object `of`: the object's id times 2^32 plus `number`.
 pub fn part_key(of: CollectionId, number: u32) -> Value {
     Value::Int8((i64::from(of.0) << 32) | i64::from(number))
 }
@@ -256,7 +257,7 @@ fn of_activity() -> Vec<Arc<Collection>> {
     ]
 }
 
-/// The system collection of an id that is known to be one.
+/// Returns the definition of a system collection. Panics if `id` is not the id of one.
 pub fn collection(id: CollectionId) -> Arc<Collection> {
     all()
         .into_iter()
@@ -636,7 +637,7 @@ pub fn index_row(i: &Index) -> Result<Vec<Value>> {
     ])
 }
 
-/// The row of an index exists only once it is public.
+/// Decodes a row of `sys.indexes`. An index has such a row only once it is public.
 pub fn read_index(row: &[Value]) -> Result<Index> {
     let bad = || corrupt("sys.indexes");
     let [id, name, collection, method, columns, class, options] = row else {
@@ -721,7 +722,7 @@ pub fn read_stream(row: &[Value]) -> Result<Stream> {
     })
 }
 
-/// A row of sys.counters.
+/// Decodes a row of `sys.counters` into the counter's name and value.
 pub fn read_counter(row: &[Value]) -> Result<(&str, u32)> {
     match row {
         [name, value] => Ok((text(name)?, integer(value)? as u32)),

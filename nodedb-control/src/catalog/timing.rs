@@ -16,7 +16,7 @@ const EXPRESSION_BYTES_MAX: usize = 1024;
 #[derive(Clone, PartialEq, Debug)]
 pub enum Timing {
     Cron(Box<Cron>),
-    /// At the multiples of so many seconds.
+    /// Due at every multiple of this number of seconds.
     Every(i64),
 }
 
@@ -39,7 +39,8 @@ fn invalid(message: String) -> Failure {
 }
 
 impl Timing {
-    /// Five fields, or six of which the first is the second. Fails with 22023.
+    /// Parses a cron expression with five fields, or six if the first gives the seconds. Fails with 22023 if the expression
+    /// or the time zone is invalid.
     pub fn cron(expression: &str, zone: &str) -> Result<Timing> {
         let zone = TimeZone::named(zone)
             .ok_or_else(|| invalid(format!("time zone \"{zone}\" not recognized")))?;
@@ -77,7 +78,8 @@ impl Timing {
         })))
     }
 
-    /// Fails with 22023 unless the interval is a positive number of whole seconds. A day is 24 hours.
+    /// Parses the interval of a periodic schedule. Fails with 22023 unless it is a positive number of whole seconds. A day
+    /// is 24 hours.
     pub fn every(interval: &str) -> Result<Timing> {
         let parsed = parse_interval(interval)?;
         let (seconds, fraction) = (parsed.span() / 1_000_000, parsed.span() % 1_000_000);
@@ -92,7 +94,7 @@ impl Timing {
         }
     }
 
-    /// The first due time after this one.
+    /// Returns the first due time later than `after`.
     pub fn next(&self, after: i64) -> Option<i64> {
         match self {
             Timing::Cron(cron) => cron.next(after),
@@ -100,7 +102,7 @@ impl Timing {
         }
     }
 
-    /// The last due time up to `now`. `first` is a due time up to `now`.
+    /// Returns the last due time that is not later than `now`. `first` must be a due time that is not later than `now`.
     pub fn latest(&self, first: i64, now: i64) -> i64 {
         let (mut due, mut none_after) = (first, now);
         while due < none_after {

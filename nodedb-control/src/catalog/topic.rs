@@ -53,22 +53,22 @@ pub fn not_a_topic(name: &RelationName) -> Failure {
 pub struct Topic {
     pub partitions: u16,
     pub retention: Option<Interval>,
-    /// For each partition.
+    /// The retention limit of each partition, in bytes.
     pub retention_bytes: Option<u64>,
 }
 
 impl Topic {
-    /// `None` for a table.
+    /// Returns the options of a topic, or `None` if the collection is not a topic.
     pub fn of(table: &Collection) -> Option<Topic> {
         table.is_topic().then(|| Topic::read(&table.options).ok())?
     }
 
-    /// Fails with 42809 for a table.
+    /// Returns the options of a topic. Fails with 42809 if the collection is not a topic.
     pub fn require(table: &Collection) -> Result<Topic> {
         Topic::of(table).ok_or_else(|| not_a_topic(&table.name))
     }
 
-    /// Fails with 22023 for an unknown option or an invalid value.
+    /// Parses the options of a topic. Fails with 22023 for an unknown option or an invalid value.
     pub fn read(options: &[(String, String)]) -> Result<Topic> {
         let mut topic = Topic {
             partitions: 1,
@@ -110,7 +110,7 @@ impl Topic {
         Ok(topic)
     }
 
-    /// As its collection stores them.
+    /// Returns the topic's options as the name-value pairs that its collection stores.
     pub fn options(&self) -> Vec<(String, String)> {
         let time = self.retention.map(|time| {
             let mut text = String::new();
@@ -130,7 +130,8 @@ impl Topic {
             .collect()
     }
 
-    /// The hash does not depend on the data directory, so a key keeps its partition after a dump and a load.
+    /// Returns the partition for a message key. The hash does not depend on the data directory, so a key keeps its
+    /// partition after a dump and a load.
     pub fn partition_of(&self, key: &[u8]) -> u16 {
         (xxhash_rust::xxh3::xxh3_64(key) % u64::from(self.partitions)) as u16
     }
@@ -141,7 +142,7 @@ impl Topic {
 pub struct Partition {
     pub first: i64,
     pub next: i64,
-    /// Of the keys and values of the retained messages.
+    /// The total size in bytes of the keys and values of the retained messages.
     pub bytes: i64,
 }
 
@@ -174,7 +175,7 @@ pub struct Message {
 }
 
 impl Message {
-    /// What counts for `retention_bytes`.
+    /// The size of the message's key and value, which counts towards `retention_bytes`.
     pub fn bytes(&self) -> usize {
         [&self.key, &self.value]
             .into_iter()
@@ -183,7 +184,7 @@ impl Message {
             .sum()
     }
 
-    /// A value for each of [`COLUMNS`].
+    /// Converts the message to a row with one value for each of [`COLUMNS`].
     pub fn into_row(self) -> Vec<Value> {
         vec![
             Value::Int4(self.partition.into()),
@@ -219,7 +220,7 @@ impl Message {
         }
     }
 
-    /// An object with a member for each column.
+    /// Formats the message as a JSON object with one member for each column.
     pub fn json(&self) -> String {
         let row = self.clone().into_row();
         json::object(COLUMNS.iter().map(|column| column.0).zip(&row))

@@ -93,8 +93,8 @@ fn decode(json: &Json) -> Option<Arc<Trigger>> {
     }))
 }
 
-/// A catalog without the triggers whose function is gone. A temporary function takes its triggers with it when its session
-/// ends, but not when the node crashes. Ids are never reused, so the stored rows can keep these triggers.
+/// Removes the triggers whose function no longer exists from a catalog. The end of a session drops the triggers of its
+/// temporary functions, but a crash does not. Ids are never reused, so such triggers can stay in the stored rows.
 pub(crate) fn without_orphans(catalog: Snapshot) -> Snapshot {
     let built_in = nodedb_expr::routine::library().map(|routine| routine.id);
     let mut routines: BTreeSet<_> = built_in.collect();
@@ -122,9 +122,10 @@ pub(crate) fn without_orphans(catalog: Snapshot) -> Snapshot {
     next
 }
 
-/// A `WHEN` condition with another name for a column, or `None` if it does not name that column.
+/// Renames a column in a trigger's `WHEN` condition. Returns `None` if the condition does not name that column.
 ///
-/// A condition has no subqueries and two relations with the same columns, so every column in it is `old.name` or `new.name`.
+/// A condition has no subqueries and two relations with the same columns, so every column in it is `old.name` or
+/// `new.name`.
 pub(crate) fn renamed_condition(condition: &str, from: &str, to: &str) -> Result<Option<String>> {
     let mut is_named = false;
     let text = Edits::default().text_with(&parse::expression(condition)?, &mut |part| {

@@ -20,7 +20,8 @@ use super::Snapshot;
 use super::dependency::{Address, Part};
 use super::object::Kind;
 
-/// The text of an expression or a query, with the type names that `replace` returns.
+/// Replaces the type names in the text of an expression or a query. `replace` returns the new name, or `None` to keep a
+/// name.
 pub fn with_type_names(
     text: &str,
     is_query: bool,
@@ -42,13 +43,13 @@ pub fn with_type_names(
         .unwrap_or_else(|| text.to_owned())
 }
 
-/// The type that stored text means by a name.
+/// Resolves a type name from a stored definition. `None` unless the name has a schema.
 pub fn stored_name(written: &ObjectName) -> Option<RelationName> {
     let (schema, name) = relation(written).ok()?;
     Some(RelationName::new(&schema?, name))
 }
 
-/// An expression in which the types of the catalog have their schemas.
+/// Qualifies the names of user-defined types in the text of an expression with their schemas.
 pub fn qualified(catalog: &Snapshot, expression: &str) -> String {
     if catalog.all_types().next().is_none() {
         return expression.to_owned();
@@ -62,7 +63,8 @@ pub fn qualified(catalog: &Snapshot, expression: &str) -> String {
     })
 }
 
-/// The same for a tree. One that needs no change keeps its positions in the statement.
+/// Qualifies the names of user-defined types in a parsed expression with their schemas. An expression that needs no change
+/// keeps its source positions.
 pub fn with_schemas(catalog: &Snapshot, expression: Expr) -> Result<Expr> {
     let text = stored_expression(&expression)?;
     match qualified(catalog, &text) {
@@ -71,7 +73,7 @@ pub fn with_schemas(catalog: &Snapshot, expression: Expr) -> Result<Expr> {
     }
 }
 
-/// The same for the defaults, generated columns and checks of a table.
+/// Qualifies the names of user-defined types with their schemas in a table's defaults, generated columns and checks.
 pub fn qualify_table(catalog: &Snapshot, table: &mut Collection) {
     for column in &mut table.columns {
         if column.is_hidden && column.is_generated && !column.name.is_empty() {
@@ -84,7 +86,7 @@ pub fn qualify_table(catalog: &Snapshot, table: &mut Collection) {
     }
 }
 
-/// The types that stored text names.
+/// Returns the ids of the user-defined types that the stored text of an expression or a query names.
 pub fn named(catalog: &Snapshot, text: &str, is_query: bool) -> Vec<CollectionId> {
     let mut found = Vec::new();
     if text.contains('.') {
@@ -101,7 +103,7 @@ fn type_of(column: &Column) -> Option<CollectionId> {
     Declared { data_type, domain }.object()
 }
 
-/// A part of the catalog that needs a type.
+/// A dependency on a type: the address of the dependent catalog object, and the id of the type.
 pub type Use = (Address, CollectionId);
 
 pub fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Use> {
@@ -274,7 +276,7 @@ pub fn of_routine(catalog: &Snapshot, routine: &Routine) -> Vec<Use> {
         .collect()
 }
 
-/// What cannot stay without a type.
+/// Returns the catalog objects, and parts of objects, that depend on the named type.
 pub fn dependents(catalog: &Snapshot, name: &RelationName) -> Vec<Address> {
     let Some(required) = catalog.user_type(name) else {
         return Vec::new();

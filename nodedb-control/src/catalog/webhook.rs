@@ -25,18 +25,18 @@ pub struct Webhook {
 }
 
 impl Webhook {
-    /// Like change streams, webhooks are in no schema.
+    /// Returns the catalog key for a webhook's name. Like change streams, webhooks are in no schema.
     pub fn key(name: &str) -> RelationName {
         RelationName::new("", name)
     }
 }
 
-/// The key of the signatures.
+/// The secret key with which a webhook signs its requests.
 #[derive(Clone, PartialEq)]
 pub struct Secret(pub Vec<u8>);
 
 impl Secret {
-    /// Reads the form of Standard Webhooks. The error does not quote it.
+    /// Parses a secret in the Standard Webhooks format. The error does not quote the text.
     pub fn parse(text: &str) -> Result<Secret> {
         let key = STANDARD
             .decode(text.strip_prefix("whsec_").unwrap_or(text))
@@ -60,11 +60,11 @@ impl fmt::Debug for Secret {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// Events in one request.
+    /// The maximum number of events in one request.
     pub batch_size: u32,
-    /// Failed requests after which a batch becomes dead letters.
+    /// The number of failed requests after which the events of a batch become dead letters.
     pub max_attempts: u32,
-    /// For a whole request, with its connection.
+    /// The timeout in milliseconds for a whole request, including the time to connect.
     pub timeout_ms: u32,
 }
 
@@ -87,7 +87,7 @@ impl Options {
         ]
     }
 
-    /// Fails with 22023 for an unknown name or a value out of range.
+    /// Sets a webhook option by name. Fails with 22023 for an unknown name or a value out of range.
     pub fn set(&mut self, name: &str, value: &str) -> Result<()> {
         let invalid = |message: String| Failure::new(SqlState::InvalidParameterValue, message);
         let (option, most) = match name {

@@ -46,7 +46,7 @@ fn check_permitted(ddl: &DdlContext, role: &Role) -> Result<()> {
     }
 }
 
-/// Gives the text of the new token, which is kept nowhere.
+/// Creates an access token for a role, and returns its text. The text is not stored anywhere.
 pub async fn create(
     ddl: &DdlContext,
     name: String,

@@ -138,8 +138,8 @@ fn published(context: &StatementContext) -> Snapshot {
     }
 }
 
-/// Runs `task` as the statement `command`, and again while it has read a definition that another transaction has changed
-/// since. Fails with 40001 after [`SCHEMA_CHANGE_ATTEMPTS_MAX`] attempts.
+/// Runs the schema change `task` as the statement `command`. It retries if another transaction has changed a definition
+/// that the task read. Fails with 40001 after [`SCHEMA_CHANGE_ATTEMPTS_MAX`] attempts.
 pub async fn run<T>(
     mut context: StatementContext,
     mut command: Command,

@@ -62,7 +62,8 @@ fn with_partitions(catalog: &Snapshot, targets: &[Address]) -> Vec<Address> {
         .collect()
 }
 
-/// The same for the `dependents` of a column or a constraint, which the caller drops itself.
+/// Drops the `dependents` of a column or a constraint if `cascade` is set, and returns notices that name them. Without
+/// `cascade`, it fails with 2BP01 if there are any. The caller drops the column or constraint itself.
 pub(super) async fn drop_dependents(
     ddl: &DdlContext,
     required: &Address,
@@ -132,7 +133,7 @@ fn report(
     }])
 }
 
-/// Locks the objects that `find` returns, until it returns only locked ones.
+/// Locks the objects that `find` returns, and repeats this until `find` returns no unlocked object. Returns the final list.
 pub(super) async fn lock_all(
     ddl: &DdlContext,
     find: impl Fn() -> Vec<Address>,
@@ -268,7 +269,7 @@ async fn remove(
     Ok(notices)
 }
 
-/// Deletes a locked object, unless it is gone already. Returns notices about what has gone with it.
+/// Deletes a locked object, unless it is gone already. Returns notices about the objects that were dropped with it.
 pub(super) async fn delete(
     ddl: &DdlContext,
     address: &Address,

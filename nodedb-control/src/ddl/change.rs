@@ -43,18 +43,18 @@ use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext};
 use crate::write::write_system;
 
-/// What a `CREATE … IF NOT EXISTS` or `DROP … IF EXISTS` did.
+/// The result of a schema change, which `IF NOT EXISTS` or `IF EXISTS` may have skipped.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
     Done,
-    /// The same, with more to tell the client.
+    /// The change was made, and these notices are sent to the client.
     Noted(Vec<Failure>),
-    /// Nothing, for this reason; sent to the client as a notice.
+    /// The change was skipped. The reason is sent to the client as a notice.
     Skipped(Failure),
 }
 
 impl Outcome {
-    /// Done, with these notices.
+    /// Returns the outcome of a completed change, with any notices for the client.
     pub fn noted(notices: Vec<Failure>) -> Outcome {
         match notices.is_empty() {
             true => Outcome::Done,
@@ -75,7 +75,8 @@ pub(super) fn duplicate(code: SqlState, what: &str, name: &str) -> Failure {
     Failure::new(code, format!("{what} \"{name}\" already exists"))
 }
 
-/// Fails with `failure`, or skips with it as a notice.
+/// Handles an object that exists already. With `if_not_exists` it returns [`Outcome::Skipped`] with `failure` as a notice.
+/// Otherwise it fails with `failure`.
 pub(super) fn exists(failure: Failure, if_not_exists: bool) -> Result<Outcome> {
     match if_not_exists {
         true => Ok(Outcome::Skipped(Failure::new(
@@ -97,7 +98,7 @@ pub(super) fn missing(code: SqlState, what: &str, name: &str, if_exists: bool) -
     }
 }
 
-/// The 42P01 of a collection that was there when the statement began.
+/// Returns the 42P01 error for a collection that was dropped after the statement began.
 pub(super) fn dropped() -> Failure {
     Failure::new(
         SqlState::UndefinedTable,
@@ -132,14 +133,15 @@ impl DdlContext {
         Value::Text(database::name_key(self.database(), name))
     }
 
-    /// The same statement, with other rights or another search path.
+    /// Returns a copy of this context whose session info `change` has modified, for example to use another role or search
+    /// path.
     pub(super) fn with_info(&self, change: impl FnOnce(&mut SessionInfo)) -> DdlContext {
         let mut changed = self.clone();
         change(Arc::make_mut(&mut changed.context.info));
         changed
     }
 
-    /// Stores another definition of an index whose table is locked.
+    /// Replaces the stored definition of an index whose table is locked.
     pub(super) async fn replace_index(&self, index: Index) -> Result<()> {
         self.lock(Definition::Table(index.collection)).await?;
         let row = store::row_replace(system::INDEXES, &system::index_row(&index)?)?;
@@ -158,14 +160,14 @@ impl DdlContext {
         )
     }
 
-    /// Reads what is committed by now, and what the transaction has written.
+    /// Returns a statement context that reads the latest committed data and this transaction's own writes.
     pub(super) fn reader(&self) -> StatementContext {
         let mut context = self.context.clone();
         context.command = Some(self.command.again().at_newest());
         context
     }
 
-    /// Keeps all others from writing a collection until the transaction ends.
+    /// Takes the exclusive lock of a collection, so that no other transaction can write it until this one ends.
     pub(super) async fn take(&self, collection: CollectionId, stop: &mut Stop) -> Result<()> {
         let taken = table::take(&self.context, &self.command, collection);
         stop.unless(taken).await?
@@ -176,7 +178,7 @@ impl DdlContext {
         self.command.transaction.schema.note(number, change);
     }
 
-    /// Writes rows of a system collection; gives the number of those that changed.
+    /// Writes rows of a system collection, and returns the number of rows changed.
     pub(crate) async fn write(&self, collection: CollectionId, rows: Vec<RowWrite>) -> Result<u64> {
         super::quota::charge_pending(self)?;
         write_system(&self.context, &self.command, collection, rows).await
@@ -204,7 +206,8 @@ impl DdlContext {
         Ok(())
     }
 
-    /// Takes the names of a relation, once no other transaction may take them.
+    /// Reserves the names of a new relation in `sys.names`. It waits for concurrent transactions that may take the same
+    /// names, and fails if a name is taken.
     pub(super) async fn name(&self, names: Vec<RelationName>, stop: &mut Stop) -> Result<()> {
         self.keep_role(self.context.info.role, stop).await?;
         for name in &names {
@@ -236,7 +239,8 @@ impl DdlContext {
         }
     }
 
-    /// Keeps a collection from being changed or dropped until the transaction ends, while others write it.
+    /// Locks the definition of a collection until the transaction ends, and returns it. Other transactions can still write
+    /// its rows, but cannot alter or drop it.
     pub(super) async fn hold(&self, id: CollectionId, stop: &mut Stop) -> Result<Arc<Collection>> {
         stop.unless(self.lock(Definition::Table(id))).await??;
         self.share(id, stop).await?;
@@ -287,7 +291,7 @@ impl DdlContext {
     }
 }
 
-/// `collection` without its id, which is drawn here. `indexes`: its unique ones, whose ids are drawn, too.
+/// Creates a collection together with its unique `indexes`. The ids of the collection and the indexes are allocated here.
 pub async fn create_collection(
     ddl: &DdlContext,
     mut collection: Collection,
@@ -393,8 +397,8 @@ pub(super) async fn delete_table(ddl: &DdlContext, name: &RelationName) -> Resul
     Ok(())
 }
 
-/// `index` without its id, which is drawn here. Rows that are there already are added while writes
-/// go on; the index is public when this returns.
+/// Creates an index and allocates its id. Existing rows are indexed while writes continue, and the index is public when
+/// this returns.
 pub async fn create_index(
     ddl: &DdlContext,
     index: Index,
@@ -420,7 +424,7 @@ pub async fn create_index(
     Ok(Outcome::Done)
 }
 
-/// Builds an index whose name is taken already.
+/// Builds an index whose name the caller has reserved.
 pub(super) async fn build_index(
     ddl: &DdlContext,
     collection: &Collection,
@@ -441,7 +445,8 @@ pub(super) async fn build_index(
     Ok(())
 }
 
-/// Seen from its first step on: drawing the id waits for what the catalog's core is busy with.
+/// Registers the job that shows the progress of an index build. It is registered before the first step, because even
+/// allocating the index id can wait for the core that holds the catalog.
 pub(super) fn index_job(context: &StatementContext, index: &Index) -> Arc<Job> {
     let node = &context.worker.node;
     let name = index.name.to_string();
@@ -483,7 +488,7 @@ async fn draw_and_build(
     build(worker, index, job, stop).await
 }
 
-/// Draws the id for the counterpart of an index on the history of a table. `None` unless the table is system-versioned.
+/// Allocates the id for an index's counterpart on the table's history. `None` unless the table is system-versioned.
 pub(super) async fn history_index_id(
     ddl: &DdlContext,
     table: &Collection,
@@ -496,7 +501,7 @@ pub(super) async fn history_index_id(
     Ok(Some(id))
 }
 
-/// Builds the counterpart of an index if its table is system-versioned.
+/// Builds an index's counterpart on the table's history, if the table is system-versioned.
 pub(super) async fn build_on_history(
     ddl: &DdlContext,
     table: &Collection,
@@ -619,7 +624,7 @@ pub async fn drop_index(
     Ok(Outcome::noted(notices))
 }
 
-/// Drops an index that no foreign key needs. Skipped when it has gone meanwhile.
+/// Drops an index. Fails with 2BP01 if a foreign key needs it, and skips it if it was dropped in the meantime.
 pub(super) async fn remove_index(
     ddl: &DdlContext,
     now: &Snapshot,
@@ -669,7 +674,7 @@ pub(super) async fn delete_index(ddl: &DdlContext, index: &Index) -> Result<bool
     Ok(true)
 }
 
-/// Foreign keys that refer to the columns of a unique index, and to no primary key.
+/// Returns the foreign keys that depend on a unique index: they reference its columns, and not the primary key.
 pub(super) fn references_by<'a>(
     now: &'a Snapshot,
     index: &'a Index,

@@ -23,7 +23,7 @@ pub(super) fn set(comments: &mut Comments, what: Described, text: Option<String>
     };
 }
 
-/// Forgets what was said of parts that a collection has no more.
+/// Removes the comments on parts that a collection no longer has, such as dropped columns or constraints.
 pub(super) fn prune(collection: &mut Collection) {
     let mut comments = std::mem::take(&mut collection.comments);
     comments.retain(|what, _| match what {

@@ -25,12 +25,13 @@ use crate::transaction::locks::table;
 /// Rows that are deleted with one request.
 const ROWS_AT_A_TIME: usize = 1024;
 
-/// The first events of a new consumer.
+/// The point from which a new consumer receives events.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Start {
-    /// Those of the transactions after the one that creates it.
+    /// The consumer starts with the transactions that commit after the one that creates it.
     AfterCommit,
-    /// Also all rows that this transaction writes, before or after.
+    /// The consumer starts with the transaction that creates it. It receives all rows that this transaction writes, before
+    /// or after creating it.
     Now,
 }
 
@@ -90,13 +91,14 @@ pub async fn create(
     ddl.write(system::CONSUMERS, vec![row]).await.map(drop)
 }
 
-/// Moves a consumer. A batch that is running then fails to commit.
+/// Sets the position of a consumer. A batch that is running at that time fails to commit.
 pub async fn set_position(ddl: &DdlContext, id: CollectionId, to: Position) -> Result<()> {
     let row = Edit::MoveTo(to).of(id)?;
     ddl.write(system::CONSUMERS, vec![row]).await.map(drop)
 }
 
-/// Deletes what belongs to the consumers that a statement has dropped. `before`: the catalog at its beginning.
+/// Deletes the rows, feeds and dead letters of the consumers that a statement has dropped. `before` is the catalog at the
+/// start of the statement.
 pub async fn forget_dropped(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
     let mut gone = consumer::all(before);
     if gone.is_empty() {
@@ -134,8 +136,9 @@ pub async fn forget_dropped(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
     Ok(())
 }
 
-/// Pauses the consumers that a statement has given to another role, and returns a notice for each. Otherwise what the
-/// previous owner wrote would run with the new owner's rights at once (S2). That is no gain for a superuser.
+/// Pauses the consumers whose owner a statement has changed, and returns a notice for each. Otherwise the previous owner's
+/// code would at once run with the new owner's privileges (S2). Consumer groups, and consumers that a superuser owned, are
+/// not paused.
 pub async fn pause_reassigned(ddl: &DdlContext, before: &Snapshot) -> Result<Vec<Failure>> {
     let mut owners = BTreeMap::new();
     owners.extend(consumer::all(before).iter().map(|old| (old.id, old.owner)));

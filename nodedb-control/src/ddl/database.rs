@@ -30,7 +30,7 @@ use crate::persist::store;
 /// The pause between two looks whether the sessions of a database have ended, nanoseconds.
 const LOOK_AGAIN_NS: u64 = 5_000_000;
 
-/// Runs a statement. For `CREATE` and `DROP`, `ddl` must be in that database.
+/// Runs `CREATE`, `ALTER` or `DROP DATABASE`. For `CREATE` and `DROP`, `ddl` must be a context in the named database.
 pub async fn run(
     ddl: &DdlContext,
     statement: DatabaseStatement,
@@ -73,7 +73,8 @@ fn invalid(message: String) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message)
 }
 
-/// Fails with 42501 unless the role may create databases. `action`: as in "permission denied to … database".
+/// Fails with 42501 unless the role may create databases. `action` is the verb in the message "permission denied to …
+/// database".
 pub(super) fn check_may_create(ddl: &DdlContext, action: &str) -> Result<()> {
     let role = ddl.catalog().role_by_id(ddl.context.info.role);
     match role.is_some_and(|role| role.has(Right::Superuser) || role.has(Right::CreateDb)) {
@@ -237,7 +238,7 @@ async fn lock(
     }
 }
 
-/// Gives a database another definition. `change` also checks the role's rights.
+/// Locks a database and applies `change` to its definition. `change` must also check the role's privileges.
 pub(super) async fn redefine<T>(
     ddl: &DdlContext,
     name: &str,

@@ -22,12 +22,12 @@ use super::object::{model, routine, user_type, view};
 use super::stop::Stop;
 use super::{comment, namespace, owner, role, sequence};
 
-/// Something with an owner and grants.
+/// A catalog object that has an owner and grants.
 #[derive(Clone, Debug)]
 pub(super) enum Object {
     Table(RelationName),
     View(RelationName),
-    /// It has an owner, and no privileges.
+    /// A user-defined type. It has an owner, but no privileges.
     Type(RelationName),
     Sequence(RelationName),
     Routine(Arc<Routine>),
@@ -48,7 +48,7 @@ impl Object {
         }
     }
 
-    /// As messages name it.
+    /// Returns the object's kind and name, for use in messages.
     pub(super) fn shown(&self) -> (&'static str, &str) {
         match self {
             Object::Table(name) => ("table", name),
@@ -64,12 +64,12 @@ impl Object {
 }
 
 impl DdlContext {
-    /// With whose rights the schema is changed.
+    /// Returns the authority of the role that runs the schema change.
     pub(super) fn who(&self) -> Authority {
         self.catalog().authority(self.context.info.role)
     }
 
-    /// Fails with 42501 unless the object belongs to the role. `kind`: as in `table`.
+    /// Fails with 42501 unless the current role owns the object. `kind` is the word for it in the message, such as `table`.
     pub fn owns(&self, access: &Access, kind: &str, name: &str) -> Result<()> {
         match access.is_owned_by(&self.who()) {
             true => Ok(()),
@@ -138,7 +138,8 @@ impl DdlContext {
         }
     }
 
-    /// Of an object that the role makes, with what its default privileges say.
+    /// Returns the owner and grants for an object that the current role creates in `schema`, with the role's default
+    /// privileges applied.
     pub fn access_of_new(&self, kind: ObjectKind, schema: &str) -> Access {
         let catalog = self.catalog();
         let mut access = Access::of(self.context.info.role);
@@ -192,7 +193,7 @@ impl DdlContext {
         })
     }
 
-    /// The same where everybody can be meant.
+    /// Resolves a grantee's name to a role id. It accepts `PUBLIC` as well as the name of a role.
     pub(super) fn grantee(&self, name: &Ident) -> Result<RoleId> {
         match name.quote_style.is_none() && name.value.eq_ignore_ascii_case("public") {
             true => Ok(RoleId::PUBLIC),
@@ -323,7 +324,7 @@ pub(super) fn access_of(catalog: &crate::catalog::Snapshot, object: &Object) -> 
     })
 }
 
-/// The relation of a name, whatever it is.
+/// Looks up a relation by name, and returns it as a table, a view or a sequence.
 pub(super) fn relation(ddl: &DdlContext, name: RelationName) -> Result<Object> {
     let catalog = ddl.catalog();
     if catalog.view(&name).is_some() {
@@ -601,8 +602,8 @@ fn grantor(access: &Access, part: Part, what: Privileges, who: &Authority) -> Ro
     best
 }
 
-/// Takes back what was granted by roles that may not any more, as seen from the owner on; fails with 2BP01 unless
-/// `cascade`.
+/// Revokes the privileges whose grantor no longer has a grant option that goes back to the owner. Unless `cascade` is set,
+/// it fails with 2BP01 if there are such privileges.
 pub(super) fn settle(
     owner: RoleId,
     whole: &mut [Grant],
@@ -659,7 +660,7 @@ fn administers(who: &Authority, catalog: &crate::catalog::Snapshot, of: &Role) -
         || own.as_ref().is_some_and(is_admin)
 }
 
-/// The memberships of a new role.
+/// Returns the memberships that a new role gets in `roles`. Fails unless the current role administers each of these roles.
 pub(super) fn entered(ddl: &DdlContext, roles: &[Ident]) -> Result<Vec<Membership>> {
     let (catalog, who) = (ddl.catalog(), ddl.who());
     let mut all: Vec<Membership> = Vec::new();

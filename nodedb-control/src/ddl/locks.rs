@@ -31,7 +31,7 @@ const DATABASE_SESSIONS: u32 = ROLES | 3 << 28;
 const DATABASE_CONTENTS: u32 = DATABASE_SESSIONS | 1 << 27;
 const ID_MASK: u32 = (1 << 28) - 1;
 
-/// The definition of a collection or a view.
+/// Returns the id of the lock on the definition of a collection or a view.
 pub(super) fn relation(id: CollectionId) -> CollectionId {
     CollectionId(DEFINITIONS | id.0 & ID_MASK)
 }
@@ -44,18 +44,19 @@ pub(super) fn schema(id: NamespaceId) -> CollectionId {
     CollectionId(SCHEMAS | id.0 & ID_MASK)
 }
 
-/// The right to create a routine of this name. Two names may share a lock.
+/// Returns the id of the lock that is needed to create a routine with this name. Two names may map to the same lock.
 pub(super) fn routine_name(name: &RelationName) -> CollectionId {
     let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(name);
     CollectionId(ROUTINE_NAMES | hash as u32 & ID_MASK)
 }
 
-/// The right to create or drop the change stream of this name. A transaction that creates a reader of it shares the lock.
+/// Returns the id of the lock that is needed to create or drop the change stream with this name. A transaction that creates
+/// a reader of the stream takes it in shared mode.
 pub(super) fn stream_name(name: &str) -> CollectionId {
     routine_name(&RelationName::new("change stream", name))
 }
 
-/// The right to create or drop a change stream of this table.
+/// Returns the id of the lock that is needed to create or drop a change stream on this table.
 pub(super) fn streams_of(table: CollectionId) -> CollectionId {
     routine_name(&RelationName::new("change streams", table.0.to_string()))
 }
@@ -64,17 +65,18 @@ pub(super) fn role(id: RoleId) -> CollectionId {
     CollectionId(ROLES | id.0 & ID_MASK)
 }
 
-/// The definition of a database.
+/// Returns the id of the lock on the definition of a database.
 pub(super) fn database(id: DatabaseId) -> CollectionId {
     CollectionId(DATABASES | id.0 & ID_MASK)
 }
 
-/// While a transaction holds this lock, no client can connect to the database.
+/// Returns the id of the lock that keeps clients from connecting to a database while a transaction holds it.
 pub(crate) fn sessions_of(id: DatabaseId) -> CollectionId {
     CollectionId(DATABASE_SESSIONS | id.0 & ID_MASK)
 }
 
-/// Every schema change in the database shares this lock, and `DROP DATABASE` takes it.
+/// Returns the id of the lock on the contents of a database. Every schema change there takes it in shared mode, and `DROP
+/// DATABASE` takes it exclusively.
 pub(super) fn contents_of(id: DatabaseId) -> CollectionId {
     CollectionId(DATABASE_CONTENTS | id.0 & ID_MASK)
 }
@@ -151,7 +153,7 @@ impl DdlContext {
         }
     }
 
-    /// Keeps a role from being dropped until the transaction ends, which gives it something.
+    /// Keeps a role from being dropped until the transaction ends. Call it before giving the role an object or a privilege.
     pub(super) async fn keep_role(&self, id: RoleId, stop: &mut Stop) -> Result<()> {
         if [RoleId::PUBLIC, RoleId::OWNER].contains(&id) {
             return Ok(());
@@ -167,7 +169,7 @@ impl DdlContext {
         }
     }
 
-    /// Waits for transactions that grant something to a role, and blocks new ones while it is dropped.
+    /// Locks a role in order to drop it. This waits for transactions that grant something to the role, and blocks new ones.
     pub(super) async fn end_role(&self, id: RoleId, stop: &mut Stop) -> Result<()> {
         let id = CollectionId(EXISTING_ROLES | id.0 & ID_MASK);
         self.take(id, stop).await

@@ -29,7 +29,8 @@ fn lock_id(namespace: &Namespace) -> CollectionId {
     CollectionId(u32::MAX - namespace.id.0)
 }
 
-/// Keeps a schema until the transaction ends, which makes something in it. Fails with 3F000 if it does not exist.
+/// Takes a shared lock on a schema, so that it is not dropped while the transaction creates an object in it. Fails with
+/// 3F000 if the schema does not exist.
 pub(super) async fn share(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Result<()> {
     // The schema of a session's temporary tables stays for as long as the session.
     if name == "pg_catalog" || RelationName::new(name, "").is_temporary() {
@@ -63,7 +64,7 @@ fn check_name(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Writes the row of a schema. `public` has none before something of it is changed.
+/// Writes the catalog row of a schema, inserting it if needed. `public` has no row until it is first changed.
 pub(super) async fn write(ddl: &DdlContext, schema: &Namespace) -> Result<()> {
     let values = row(schema, ddl.database())?;
     if ddl
@@ -177,7 +178,7 @@ pub(super) async fn describe(
     redefine(ddl, name, describe, stop).await
 }
 
-/// Gives a schema another definition.
+/// Locks a schema, applies `change` to its definition, and stores the result.
 pub(super) async fn redefine<T>(
     ddl: &DdlContext,
     name: &str,

@@ -161,9 +161,9 @@ fn all_objects(catalog: &crate::catalog::Snapshot) -> Vec<(Object, Access)> {
     all
 }
 
-/// Why a role cannot be dropped: what it owns, and what it was granted.
+/// Describes the objects that a role owns and the privileges that it was granted, which keep it from being dropped.
 ///
-/// Objects of other databases are only counted.
+/// Objects in other databases are only counted.
 pub(super) fn dependents(ddl: &DdlContext, role: RoleId) -> Vec<String> {
     let mut lines = dependents_in(&ddl.catalog(), role, true);
     for other in ddl.worker().node.catalogs.snapshots() {
@@ -277,7 +277,7 @@ async fn leave_policies(ddl: &DdlContext, role: RoleId, stop: &mut Stop) -> Resu
     Ok(())
 }
 
-/// Drops what a role owns, and takes from it what it was granted.
+/// Runs `DROP OWNED`: drops the objects that a role owns, and revokes the privileges that it was granted.
 pub(super) async fn drop_owned(
     ddl: &DdlContext,
     role: RoleId,

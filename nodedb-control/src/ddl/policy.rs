@@ -26,7 +26,7 @@ impl DdlContext {
         Ok(())
     }
 
-    /// Policies, each with its table, that cannot be understood.
+    /// Returns the table and name of each row policy whose conditions no longer bind.
     pub fn broken_policies(&self) -> Vec<(RelationName, String)> {
         let catalog = self.catalog();
         let mut broken = Vec::new();
@@ -44,8 +44,8 @@ impl DdlContext {
         broken
     }
 
-    /// Checks the policies after tables have changed or gone. `before`: those that were broken until then. Drops
-    /// what is broken now if `cascade`; else fails with 2BP01.
+    /// Checks the row policies after tables were changed or dropped. It drops newly broken policies if `cascade` is set,
+    /// and otherwise fails with 2BP01. `before` lists the policies that were broken already.
     pub async fn revalidate_policies(
         &self,
         before: &[(RelationName, String)],
@@ -60,7 +60,7 @@ impl DdlContext {
         self.drop_dependent_policies(broken, cascade, stop).await
     }
 
-    /// Drops policies that depend on what has changed if `cascade`; else fails with 2BP01.
+    /// Drops the row policies that `policies` returns if `cascade` is set. Otherwise it fails with 2BP01 if there are any.
     pub(super) async fn drop_dependent_policies(
         &self,
         policies: impl Fn() -> Vec<(RelationName, String)>,

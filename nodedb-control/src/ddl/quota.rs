@@ -25,7 +25,8 @@ const HINT: &str = "Drop objects that are not needed, or start the server with m
 /// All definitions are counted again at the latest when this fraction of the limit was added.
 const RECOUNT_SHARE: usize = 64;
 
-/// How many more objects of a kind the statement may create for `own`. `owners` has the owner of each that exists.
+/// Returns how many more objects of one kind the statement may create for the owner `own`. `owners` yields the owner of
+/// each existing object.
 pub(super) fn room<T: PartialEq>(
     ddl: &DdlContext,
     capacity: usize,
@@ -38,7 +39,8 @@ pub(super) fn room<T: PartialEq>(
     allowance(ddl.context.deadline.claimant(), capacity, total, held)
 }
 
-/// Charges the definitions that the transaction has made since the last call. Fails with 53200.
+/// Charges the transaction for the memory of the definitions that it has made since the last call. Fails with 53200 if that
+/// exceeds the memory limit.
 pub(super) fn charge_pending(ddl: &DdlContext) -> Result<()> {
     if ddl.context.deadline.claimant() == Claimant::Superuser {
         return Ok(());
@@ -48,8 +50,8 @@ pub(super) fn charge_pending(ddl: &DdlContext) -> Result<()> {
     (ddl.command.transaction.schema).charge(|| ddl.context.account(), bytes)
 }
 
-/// Checks a statement that has made all of its changes. `before`: the catalog that it began with. `is_loading`: a
-/// superuser loads a dump.
+/// Checks the size limits for definitions after a statement has made all of its changes. `before` is the catalog at the
+/// start of the statement. `is_loading` is true while a superuser loads a dump.
 pub async fn check_statement(
     ddl: &DdlContext,
     before: &Arc<Snapshot>,
@@ -98,8 +100,8 @@ fn check_size(ddl: &DdlContext, before: &Snapshot, change: &Change) -> Result<()
     Err(Failure::new(SqlState::ProgramLimitExceeded, message))
 }
 
-/// Fails with 54000 if the changes, which lead from `before` to `after`, add to the definitions of an owner beyond its
-/// share.
+/// Fails with 54000 if `changes` grow an owner's definitions beyond that owner's share of the memory limit. `before` and
+/// `after` are the catalog without and with the changes.
 pub(super) async fn check(
     context: &StatementContext,
     before: Arc<Snapshot>,
@@ -155,7 +157,7 @@ fn exceeded(catalog: &Snapshot, owner: RoleId, bytes: usize, capacity: usize) ->
         .with_hint(HINT)
 }
 
-/// Whether a failure is that of an owner whose definitions have reached its share.
+/// Whether a failure reports that an owner's definitions have reached that owner's share of the memory limit.
 pub(crate) fn is_exceeded(failure: &Failure) -> bool {
     failure.hint() == Some(HINT)
 }

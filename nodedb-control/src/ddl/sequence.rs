@@ -54,7 +54,8 @@ async fn make(ddl: &DdlContext, mut sequences: Vec<Sequence>, stop: &mut Stop) -
     insert(ddl, sequences, stop).await
 }
 
-/// Makes copies of the sequences of another database, which go on where those stand. `table` gives the copy of a table.
+/// Copies sequences from another database. Each copy continues from the current value of its original. `table` maps a
+/// table's id to the id of its copy.
 pub(super) async fn copy(
     ddl: &DdlContext,
     all: Vec<&NodeSequence>,
@@ -104,7 +105,7 @@ async fn insert(ddl: &DdlContext, mut sequences: Vec<Sequence>, stop: &mut Stop)
     Ok(())
 }
 
-/// Makes the sequences of new columns, and holds those that the collection's defaults call.
+/// Creates the sequences that new columns own, and locks the sequences that the collection's defaults call.
 pub async fn make_owned(
     ddl: &DdlContext,
     collection: &Collection,
@@ -284,7 +285,7 @@ pub(super) async fn retype_identity(
     Ok(())
 }
 
-/// What is said of a sequence.
+/// Runs `COMMENT ON SEQUENCE`.
 pub(super) async fn describe(
     ddl: &DdlContext,
     name: &RelationName,
@@ -299,7 +300,7 @@ pub(super) async fn describe(
     change(ddl, name, describe, stop).await
 }
 
-/// Gives a sequence, which goes on where it stands, another definition.
+/// Locks a sequence and applies `change` to its definition. The sequence keeps its current value.
 pub(super) async fn change<T>(
     ddl: &DdlContext,
     name: &RelationName,
@@ -341,7 +342,7 @@ async fn redefine(
     Ok(())
 }
 
-/// The sequences of one collection belong to another from now on, which has taken its place.
+/// Transfers the sequences that the collection `from` owns to the collection `to`, which replaces it.
 pub(super) async fn follow(
     ddl: &DdlContext,
     from: CollectionId,
@@ -360,7 +361,7 @@ pub(super) async fn follow(
     Ok(())
 }
 
-/// The sequences of a collection begin again.
+/// Restarts the sequences that a collection owns at their start values.
 pub(super) async fn restart_owned(
     ddl: &DdlContext,
     of: CollectionId,

@@ -28,8 +28,8 @@ use super::table::{array, constraint, create, like, materialized, rename, rewrit
 use super::table::{embedding, exclusion, history, period, property};
 use super::{comment, drop, grant, namespace, policy, role, sequence};
 
-/// The names of temporary relations must have their session's schema already. `CREATE TABLE AS` runs through
-/// [`rewrite::create_as`], because its session binds the query.
+/// Runs a schema statement. The names of temporary relations must already be qualified with their session's schema. `CREATE
+/// TABLE AS` runs through [`rewrite::create_as`] instead, because the session binds its query.
 pub async fn run(ddl: &DdlContext, statement: SchemaStatement, stop: &mut Stop) -> Result<Outcome> {
     let catalog = ddl.catalog();
     // On the heap, so that this future is not as large as the largest of them.
@@ -432,7 +432,7 @@ async fn change_role(
     }
 }
 
-/// The role that a statement names, which may be by `CURRENT_USER`, `CURRENT_ROLE` or `SESSION_USER`.
+/// Returns the role name that an identifier stands for, resolving `CURRENT_USER`, `CURRENT_ROLE` and `SESSION_USER`.
 pub fn role_name(name: &ast::Ident, info: &nodedb_expr::catalog::SessionInfo) -> Result<String> {
     let folded = name::fold(name)?;
     Ok(match (&*folded, name.quote_style) {

@@ -9,10 +9,10 @@ use futures::channel::oneshot;
 use futures::future::{Either, FutureExt, Shared, select};
 use nodedb_types::{Failure, Result, SqlState};
 
-/// The statement's end. Dropping it stops the change.
+/// The handle with which a statement cancels its schema change. Dropping it stops the change too.
 pub struct Stopper(oneshot::Sender<Failure>);
 
-/// The change's end.
+/// The handle through which a running schema change learns that it was cancelled.
 #[derive(Clone)]
 pub struct Stop {
     reason: Shared<oneshot::Receiver<Failure>>,
@@ -34,7 +34,7 @@ pub fn pair() -> (Stopper, Stop) {
 }
 
 impl Stopper {
-    /// Asks the change to fail with `why`.
+    /// Asks the schema change to stop and fail with `why`.
     pub fn stop(self, why: Failure) {
         // The change may have ended already.
         let _ = self.0.send(why);
@@ -42,7 +42,7 @@ impl Stopper {
 }
 
 impl Stop {
-    /// Awaits `work`, or drops it and fails once the change is asked to stop.
+    /// Awaits `work`. If the schema change is cancelled first, it drops `work` and fails.
     pub async fn unless<T>(&mut self, work: impl Future<Output = T>) -> Result<T> {
         self.step().await?;
         match select(pin!(work), self.reason.clone()).await {
@@ -51,8 +51,8 @@ impl Stop {
         }
     }
 
-    /// Counts one step of a loop. Now and then it yields, and fails if the change is asked to stop. So a change whose locks
-    /// are all free does not occupy its worker (P5).
+    /// Counts one step of a loop. Every few steps it yields, and fails if the schema change was cancelled. So a change that
+    /// never waits for a lock does not monopolize its worker (P5).
     pub async fn step(&mut self) -> Result<()> {
         self.steps = (self.steps + 1) % STEPS_PER_YIELD;
         if self.steps > 0 {

@@ -421,7 +421,8 @@ pub(super) fn check_unfiltered(
         .with_hint("Drop the change stream first."))
 }
 
-/// Fails with 2BP01 if the column list of a stream has only this column left. No statement describes an empty list (C1).
+/// Fails with 2BP01 if this is the last column in the column list of a change stream. SQL has no way to express an empty
+/// list (C1).
 pub(super) fn check_others_are_listed(
     catalog: &Snapshot,
     table: &Collection,
@@ -469,7 +470,7 @@ pub(super) fn check_key_is_shown(
         .with_hint("Drop the change stream first."))
 }
 
-/// Gives the filters of a locked table's streams another text, for a rename.
+/// Rewrites the filter text of each change stream on a locked table with `reword`, after a rename.
 pub(super) async fn reword(
     ddl: &DdlContext,
     table: CollectionId,
@@ -486,7 +487,7 @@ pub(super) async fn reword(
     Ok(())
 }
 
-/// Stores other options for a stream of a locked table.
+/// Replaces the stored options of a change stream. Its table must be locked.
 pub(super) async fn replace_options(ddl: &DdlContext, stream: Stream) -> Result<()> {
     let rows = options_row(&stream)?.map(|row| store::row_replace(system::STREAM_OPTIONS, &row));
     ddl.write(

@@ -16,7 +16,7 @@ use crate::node::Worker;
 use crate::persist::cores::{emit_step, everywhere};
 use crate::persist::store;
 
-/// Whether events show the same columns under both definitions of one collection.
+/// Whether change events have the same columns under the old and the new definition of a collection.
 pub fn has_same_columns(old: &Collection, new: &Collection) -> bool {
     fn shown(table: &Collection) -> impl Iterator<Item = (usize, &str, DataType)> {
         let columns = table.kept().map(|at| (at, &table.columns[at]));
@@ -25,8 +25,8 @@ pub fn has_same_columns(old: &Collection, new: &Collection) -> bool {
     shown(old).eq(shown(new))
 }
 
-/// Gives the streams of collection `old` an event, and moves them to `new` if that is another
-/// collection. The transaction has locked the table exclusively.
+/// Adds `event` to the history of each change stream on the collection `old`, and moves the streams to `new` if that is a
+/// different collection. The transaction must hold the table's exclusive lock.
 pub(crate) async fn record(
     ddl: &DdlContext,
     old: CollectionId,
@@ -132,7 +132,7 @@ fn for_readers(table: &Collection) -> Collection {
     }
 }
 
-/// Deletes the rows of a dropped stream. After a failure the next start deletes them.
+/// Deletes the history rows of a dropped stream. If that fails, the next startup deletes them.
 pub(crate) async fn delete(worker: &Worker, stream: StreamId, history: &[Entry]) {
     let rows = history
         .iter()

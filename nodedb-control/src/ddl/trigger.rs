@@ -272,8 +272,8 @@ async fn create(
     Ok(())
 }
 
-/// Replaces the copies that a locked partition has of row triggers of its table. A trigger that has changed is among both
-/// `removed` and `added`. Fails with 42710 if the partition has a trigger of its own with a new one's name.
+/// Updates a locked partition's copies of its parent's row triggers. A changed trigger is in both `removed` and `added`.
+/// Fails with 42710 if the partition has a trigger of its own with the name of an added one.
 pub(super) async fn replace_copies(
     ddl: &DdlContext,
     (parent, table): (&Collection, Arc<Collection>),
@@ -470,7 +470,7 @@ pub(super) async fn lock_dependent(
         .map(drop)
 }
 
-/// Deletes such a trigger, unless it is gone already.
+/// Deletes a trigger that depends on a dropped object, unless the trigger is gone already.
 pub(super) async fn delete_dependent(
     ddl: &DdlContext,
     table: &RelationName,
@@ -556,7 +556,7 @@ pub(super) fn refuse_new_type(table: &Collection, at: usize) -> Result<()> {
     Err(Failure::new(SqlState::FeatureNotSupported, message).with_detail(detail))
 }
 
-/// Gives the conditions of a table's triggers the new name of a column.
+/// Renames a column in the `WHEN` conditions of a table's triggers.
 pub(super) fn rename_column(table: &mut Collection, from: &str, to: &str) -> Result<()> {
     for trigger in &mut table.triggers {
         let Some(condition) = &trigger.condition else {

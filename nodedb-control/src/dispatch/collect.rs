@@ -12,12 +12,13 @@ use nodedb_types::{CommitTs, Failure, Result, TxnId};
 
 use super::Dispatcher;
 
-/// What a stream without an end means: the core dropped the work without an answer.
+/// Returns the internal error for a reply stream that closed without a final frame, which means that the core dropped the
+/// request.
 pub fn broken_off() -> Failure {
     Failure::internal("a core dropped a request without an answer")
 }
 
-/// A frame that the request does not give.
+/// Returns the internal error for a reply frame of a kind that the request should not produce.
 pub fn unexpected(frame: &Frame) -> Failure {
     let kind = match frame {
         Frame::Batch(_) => "rows",
@@ -38,16 +39,17 @@ pub fn unexpected(frame: &Frame) -> Failure {
     Failure::internal(format!("unexpected reply from a core: {kind}"))
 }
 
-/// What a core says to a Prepare.
+/// A core's reply to the prepare request of a two-phase commit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Vote {
-    /// It waits for the decision, which is for these chunks of the transaction, too.
+    /// The core is prepared and waits for the decision. The ids are those of the chunks in which it has logged the
+    /// transaction, and the decision covers them too.
     Ready(Vec<TxnId>),
-    /// It was the last to be asked, and has committed.
+    /// The core was the last participant to be asked, and has committed at this timestamp.
     Committed(CommitTs),
 }
 
-/// The answers of several cores, to be read as one.
+/// The reply streams of several cores, which are read together.
 pub struct Gathered {
     /// By position; none where the stream has ended.
     readers: Vec<Option<ReplyReader>>,
@@ -101,7 +103,7 @@ impl Gathered {
         .await
     }
 
-    /// The rows of each stream, charged to the statement as they come.
+    /// Collects the row batches of each reply stream, and charges them to `account` as they arrive.
     pub async fn batches(self, account: &MemoryAccount) -> Result<Vec<Vec<RecordBatch>>> {
         let mut parts = vec![Vec::new(); self.len()];
         self.drain(|at, frame| match frame {
@@ -116,7 +118,7 @@ impl Gathered {
         Ok(parts)
     }
 
-    /// The sum of the counts.
+    /// Returns the sum of the counts that the cores reply with.
     pub async fn count(self) -> Result<u64> {
         let counts = self.each(|frame| match frame {
             Frame::Count(n) => Ok(n),
@@ -125,7 +127,7 @@ impl Gathered {
         Ok(counts.await?.into_iter().sum())
     }
 
-    /// The statistics of all, merged.
+    /// Merges the full-text statistics that the cores reply with.
     pub async fn statistics(self) -> Result<TextStatistics> {
         let parts = self.each(|frame| match frame {
             Frame::Statistics(part) => Ok(part),
@@ -159,7 +161,8 @@ impl Gathered {
 }
 
 impl Dispatcher {
-    /// Feeds each frame before the end to `take`; gives the core's report, if it sent one.
+    /// Reads a reply stream to its end, and passes each data frame to `take`. Returns the core's scan report, if it sent
+    /// one.
     pub async fn drain(
         &self,
         mut reader: ReplyReader,
@@ -175,13 +178,13 @@ impl Dispatcher {
         }
     }
 
-    /// An answer without content: the work is done and durable.
+    /// Waits for a reply without data, which confirms that the work is done and durable.
     pub async fn done(&self, reader: ReplyReader) -> Result<()> {
         self.drain(reader, |frame| Err(unexpected(&frame))).await?;
         Ok(())
     }
 
-    /// Waits for all of them, also when one fails; then gives the first failure.
+    /// Waits for all replies to end, even if one fails, and then returns the first failure.
     pub async fn all_done(&self, readers: Vec<ReplyReader>) -> Result<()> {
         let mut all = Ok(());
         // Each reply is one frame, so reading them in order blocks no core.
@@ -192,7 +195,7 @@ impl Dispatcher {
         all
     }
 
-    /// Rows to be returned, and the number of rows changed.
+    /// Reads the reply to a write: the returned rows, and the number of rows changed.
     pub async fn written(&self, reader: ReplyReader) -> Result<(Vec<RecordBatch>, u64)> {
         let (mut batches, mut rows) = (Vec::new(), 0);
         self.drain(reader, |frame| match frame {
@@ -210,7 +213,7 @@ impl Dispatcher {
         Ok((batches, rows))
     }
 
-    /// The answers of key operations.
+    /// Reads a reply that holds the results of key operations.
     pub async fn answers(&self, reader: ReplyReader) -> Result<Vec<Box<[u8]>>> {
         self.one(reader, |frame| match frame {
             Frame::Answers(answers) => Ok(answers),
@@ -232,7 +235,7 @@ impl Dispatcher {
         Ok(batches)
     }
 
-    /// One row as it is encoded, if there is one.
+    /// Reads a reply that holds at most one row, and returns the row's encoded bytes.
     pub async fn row(&self, reader: ReplyReader) -> Result<Option<Box<[u8]>>> {
         let mut row = None;
         self.drain(reader, |frame| match frame {
@@ -255,7 +258,7 @@ impl Dispatcher {
         .await
     }
 
-    /// What has become of each row that was to be locked.
+    /// Reads the reply to a request for row locks, which has one outcome for each row.
     pub async fn locked(&self, reader: ReplyReader) -> Result<Vec<Locked>> {
         self.one(reader, |frame| match frame {
             Frame::Locked(rows) => Ok(rows),

@@ -36,7 +36,7 @@ use crate::runtime::{self, Runtime};
 /// nanoseconds.
 const FULL_RETRY_NS: u64 = 100_000;
 
-/// A worker's way to the cores. Clones share it; it stays on its thread.
+/// Sends a worker's requests to the cores. Clones share the same state, and stay on the worker's thread.
 #[derive(Clone)]
 pub struct Dispatcher(Rc<Inner>);
 
@@ -86,7 +86,7 @@ impl Streams {
 }
 
 impl Dispatcher {
-    /// Takes the request rings out of `ends`. The pump and the upcalls stay with the caller.
+    /// Creates a dispatcher, taking the request rings out of `ends`. The caller keeps the reply pump and the upcalls.
     pub fn of_ends(
         ends: &mut WorkerEnds,
         streams_max: usize,
@@ -130,9 +130,8 @@ impl Dispatcher {
         }
     }
 
-    /// Requests to all cores are about to be made: cores that sleep and are to be woken on another
-    /// processor than this wake already. An idle processor takes 20 to 50 µs to do so, about as long
-    /// as a question takes to be read and planned.
+    /// Wakes sleeping cores ahead of a broadcast, except a core that would run on the current processor. An idle processor
+    /// takes 20 to 50 µs to wake, about as long as it takes to read and plan a query.
     pub fn wake_ahead(&self) {
         let Some(processors) = self.0.processors.get() else {
             return;
@@ -188,7 +187,8 @@ impl Dispatcher {
         }
     }
 
-    /// Sends a request if there is room for it and its stream; else gives the op back.
+    /// Sends a request without waiting. Returns `op` as the error if the core's ring is full or too many reply streams are
+    /// open.
     // The op is handed back on a path that is rare, so its size does not matter.
     #[allow(clippy::result_large_err)]
     pub fn try_send(

@@ -44,20 +44,21 @@ impl<T> Routed for (ShardId, T) {
     }
 }
 
-/// How the parts of a statement run.
+/// Whether the per-core parts of a statement run in parallel or one after another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Pace {
-    /// All at once. Two statements that lock rows in this way can each get one core's rows, and deadlock.
+    /// All parts run at once. Two statements that lock rows in this way can each lock the rows of one core, and deadlock.
     Parallel,
-    /// One after the other, in the order of their cores. Two such statements cannot deadlock across cores.
+    /// The parts run one after another, in core order. Two statements that both do this cannot deadlock across cores.
     CoreByCore,
 }
 
 impl Pace {
-    /// Most existing rows that a statement changes or locks core by core. More are worth doing in parallel.
+    /// The maximum number of existing rows that a statement changes or locks core by core. With more rows, it runs in
+    /// parallel.
     pub const CORE_BY_CORE_ROWS_MAX: usize = 1000;
 
-    /// The pace of a statement that may wait for the locks of so many rows.
+    /// Chooses the pace for a statement that may wait for locks on `rows` rows.
     pub fn for_locking(rows: usize) -> Pace {
         match rows <= threshold(Pace::CORE_BY_CORE_ROWS_MAX, 1) {
             true => Pace::CoreByCore,
@@ -107,7 +108,7 @@ impl Dispatcher {
         cores.all(|core| core == first).then_some(first)
     }
 
-    /// The owners of some shards, ascending, each once.
+    /// Returns the cores that own the given shards, in ascending order and without duplicates.
     pub fn owners(&self, shards: impl IntoIterator<Item = ShardId>) -> Vec<CoreId> {
         let mut cores: Vec<CoreId> = shards.into_iter().map(|s| self.core_of(s)).collect();
         cores.sort_unstable();

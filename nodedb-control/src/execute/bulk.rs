@@ -8,11 +8,11 @@ use nodedb_types::{Result, Value};
 
 use crate::node::Worker;
 
-/// Bytes of a message, or of a statement's parameters, from which on it goes aside: what a worker
-/// deals with in about a tenth of a millisecond.
+/// The size in bytes from which a message, or a statement's parameters, are processed off the worker. A worker handles this
+/// much in about 0.1 ms.
 pub const BYTES: usize = 32 << 10;
 
-/// Whether instantiating a statement with these parameters goes aside.
+/// Whether these parameters are so large that the statement should be instantiated off the worker.
 pub fn is_large(parameters: &[Value]) -> bool {
     let mut bytes = std::mem::size_of_val(parameters);
     parameters.iter().any(|value| {

@@ -38,7 +38,8 @@ pub(crate) fn is_large(batch: &RecordBatch) -> bool {
     batch.num_rows() == 1 && batch.get_array_memory_size() > SCOPE_FREE_BYTES
 }
 
-/// The cost of a step, given whether its input is large. Large input is offloaded without an attempt.
+/// Returns `cost`, unless `is_large` is set. For large input it returns a cost that offloads the step without trying it on
+/// the worker first.
 pub(crate) fn cost_if(is_large: bool, cost: Cost) -> Cost {
     match is_large {
         true => Cost::UnknownWithEffects,
@@ -46,7 +47,7 @@ pub(crate) fn cost_if(is_large: bool, cost: Cost) -> Cost {
     }
 }
 
-/// Computes over the rows of one statement.
+/// Evaluates expressions over the rows of one statement, and offloads long steps to another thread.
 #[derive(Clone)]
 pub struct Computer {
     worker: Rc<Worker>,
@@ -72,9 +73,10 @@ impl Computer {
         Computer { worker, deadline }
     }
 
-    /// Runs `work` on the worker, if `cost` allows that and it is short. `None`: the caller must [`offload`] it.
+    /// Tries to run `work` on the worker. Returns `None` if `cost` forbids that or the work takes too long, and the caller
+    /// must then [`offload`] it.
     ///
-    /// Many short steps add up, so the worker's other tasks run when the steps together have taken a turn.
+    /// Many short steps add up, so it yields to the worker's other tasks once the steps together have used a turn.
     pub async fn attempt<T>(
         &self,
         cost: Cost,
@@ -109,7 +111,7 @@ impl Computer {
         }
     }
 
-    /// Whether a trigger has no `WHEN`, or that is true for these rows.
+    /// Whether a trigger fires for these rows: it has no `WHEN` condition, or the condition is true.
     pub async fn fires(
         &self,
         trigger: &PlannedTrigger,
@@ -126,7 +128,8 @@ impl Computer {
         self.run_or(cost, || trigger.applies(old, new), owned).await
     }
 
-    /// Runs `work`, which may be called a second time unless `cost` says that it has effects.
+    /// Runs `work` on the worker, or on another thread if it is long. `work` may be called twice, unless `cost` says that
+    /// it has side effects.
     pub async fn run<T: Send + 'static>(
         &self,
         cost: Cost,
@@ -151,7 +154,7 @@ impl Computer {
         self.run(cost, move || own.apply(&batch)).await
     }
 
-    /// The same for several batches, which are charged while they are held together.
+    /// Applies a projection to several batches. The results are charged to the statement's memory while they are collected.
     pub async fn project_all(
         &self,
         projection: &Arc<Projection>,

@@ -29,7 +29,8 @@ use crate::transaction::StatementContext;
 /// A batch, and a row in it.
 type Position = (usize, usize);
 
-/// Like [`read::start`]. `columns`: those of the result.
+/// Starts the query of a `COPY … TO` like [`read::start`], but sorts the rows of a single table by key if memory allows.
+/// `columns` are the result columns.
 pub async fn start(
     context: StatementContext,
     plan: Plan,

@@ -36,9 +36,10 @@ use crate::transaction::sequence_calls::{Calls, Mode};
 /// because the write pipeline runs them from a queue.
 const DEPTH_MAX: u8 = 32;
 
-/// Runs the plan of a nested write. This is the only way from here into the write pipeline, which is a higher layer.
+/// Runs the plan of a nested write. Nested statements reach the write pipeline, which is a higher layer, only through this
+/// trait.
 pub(crate) trait Writer {
-    /// `again` plans the statement again after a conflict.
+    /// Runs the write plan `first`. After a conflict, `again` plans the statement again.
     async fn run(
         &mut self,
         context: &StatementContext,
@@ -63,7 +64,7 @@ pub(crate) struct RunAs {
 }
 
 impl RunAs {
-    /// The role of the statement that has caused it.
+    /// Runs nested statements as the role of the enclosing statement.
     pub fn role_of(context: &StatementContext) -> RunAs {
         RunAs {
             role: context.info.role,
@@ -73,7 +74,7 @@ impl RunAs {
         }
     }
 
-    /// A role with all rows of a table that the statement has locked.
+    /// Runs nested statements as `role`, with access to all rows of a table that the enclosing statement has locked.
     pub fn role_with(role: RoleId, table: &RelationName) -> RunAs {
         RunAs {
             role,
@@ -83,7 +84,8 @@ impl RunAs {
         }
     }
 
-    /// The owner of a table, with all rows of that table. PostgreSQL enforces foreign keys in this way.
+    /// Runs nested statements as the owner of a table, with access to all of its rows. PostgreSQL enforces foreign keys in
+    /// this way.
     pub fn owner_of(table: &Collection) -> RunAs {
         RunAs {
             role: table.access.owner,
@@ -212,7 +214,8 @@ impl RunAs {
         self.instantiate(catalog, context, &bound, &parameters)
     }
 
-    /// Like [`RunAs::plan`], over another catalog than the transaction's. The plan is not cached.
+    /// Plans a statement like [`RunAs::plan`], but against `catalog` instead of the transaction's catalog. The plan is not
+    /// cached.
     pub fn plan_over(
         &self,
         catalog: Arc<Snapshot>,
@@ -284,7 +287,8 @@ impl RunAs {
         bound.instantiate(parameters, &environment)
     }
 
-    /// What its expressions are evaluated in. `context` gets the calls of sequences, if there can be any.
+    /// Builds the environment in which a nested statement's expressions are evaluated. If `calls_sequences` is set, it also
+    /// stores the state of the sequence calls in `context`.
     pub fn environment(
         &self,
         catalog: Arc<Snapshot>,
@@ -355,7 +359,8 @@ fn deeper(depth: u8) -> Result<u8> {
     )
 }
 
-/// A result column of an internal query that has the stored value of a column. Without it, a `regclass` becomes its name.
+/// Wraps a result column of an internal query so that it returns the stored value of `column`. Without this, a `regclass`
+/// would be returned as its name.
 pub(crate) fn as_stored(value: Sql, column: &nodedb_types::Column) -> Sql {
     match column.shown_as {
         Some(_) => nodedb_sql::sql!("CAST({} AS {})", value, Sql::data_type(&column.data_type)),

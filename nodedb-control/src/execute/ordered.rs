@@ -28,7 +28,7 @@ impl Ordered {
         }
     }
 
-    /// The next rows; none after the last.
+    /// Returns the next rows in merged order, or an empty list at the end.
     pub async fn next(&mut self) -> Result<Vec<RecordBatch>> {
         let mut at = 0;
         while at < self.cores.len() {

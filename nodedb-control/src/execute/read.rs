@@ -20,8 +20,8 @@ use crate::transaction::StatementContext;
 
 pub type Rows = LocalBoxStream<'static, Result<RecordBatch>>;
 
-/// Begins a query. Its first rows are there when this returns, so that a plan that turns out to be
-/// stale can still be made again. The rows keep the snapshot they are read at.
+/// Starts a query, and returns once its first rows are ready, so that a stale plan can still be replanned. The returned
+/// rows keep their snapshot alive.
 pub async fn start(context: StatementContext, plan: Plan) -> Result<Rows> {
     let deadline = context.deadline.clone();
     deadline.guard(begin(context, plan)).await?
@@ -41,7 +41,7 @@ async fn begin(context: StatementContext, plan: Plan) -> Result<Rows> {
     }
 }
 
-/// Everything a query gives, for those who need all of it before they go on.
+/// Runs a query to its end, and returns all of its rows.
 pub async fn collect(context: StatementContext, plan: Plan) -> Result<Vec<RecordBatch>> {
     let deadline = context.deadline.clone();
     let mut rows = start(context, plan).await?;
@@ -52,7 +52,7 @@ pub async fn collect(context: StatementContext, plan: Plan) -> Result<Vec<Record
     Ok(batches)
 }
 
-/// One row by its key, as it is encoded.
+/// Reads one row by its key, and returns its encoded bytes if it exists.
 pub async fn row(context: &StatementContext, get: GetRow) -> Result<Option<Box<[u8]>>> {
     context.count_key_lookup(get.collection);
     let (statement, _guard) = context.snapshot();
@@ -124,8 +124,8 @@ pub async fn ask_keys(
     readers
 }
 
-/// The query with what its ranking needs beside the plan. A ranking by text gets the statistics of
-/// all cores, so that scores do not depend on where rows are placed. One by vectors gets its effort.
+/// Adds the inputs that a query's ranking needs at run time. A text ranking gets the statistics of all cores, so that
+/// scores do not depend on where rows are stored. A vector ranking gets its search effort.
 pub async fn with_statistics(
     context: &StatementContext,
     statement: &Arc<Statement>,
@@ -171,7 +171,7 @@ pub async fn with_statistics(
     Ok(Arc::new(query))
 }
 
-/// Sends a set query to every core that can hold rows of it.
+/// Sends a set query to every core that can hold matching rows.
 pub async fn ask(
     context: &StatementContext,
     statement: &Arc<Statement>,
@@ -195,7 +195,7 @@ pub async fn ask(
     }
 }
 
-/// The same where the cores' answers are of use together only.
+/// Sends a set query to every core that can hold matching rows, for a caller that needs all replies before it can use any.
 async fn ask_together(
     context: &StatementContext,
     statement: &Arc<Statement>,

@@ -78,7 +78,7 @@ fn scan_stream(reader: ReplyReader, asks: mpsc::Sender<(Ask, Answer)>) -> ScanSt
     items.boxed()
 }
 
-/// Begins a relational plan. Its first rows are there when this returns.
+/// Starts executing a relational plan, and returns once its first rows are ready.
 pub async fn relational(
     statement_context: StatementContext,
     plan: RelationalPlan,

@@ -46,13 +46,14 @@ pub fn may_read(catalog: &Snapshot, who: &Authority, topic: &Collection) -> Resu
     check_privilege(catalog, who, topic, Privilege::Select)
 }
 
-/// The offsets of each partition as of now.
+/// Reads the current range of retained offsets for each partition of a topic.
 pub async fn partitions(worker: &Worker, topic: &Collection) -> Result<Vec<Partition>> {
     let snapshot = worker.slot.acquire();
     partitions_at(worker, &worker.system_statement(snapshot.snapshot()), topic).await
 }
 
-/// The same as a statement sees them. There are none before the topic was created.
+/// Reads the range of retained offsets for each partition of a topic, as `statement` sees them. The result is empty at a
+/// snapshot from before the topic was created.
 pub async fn partitions_at(
     worker: &Worker,
     statement: &Arc<Statement>,
@@ -62,7 +63,8 @@ pub async fn partitions_at(
     rows.iter().map(|row| Partition::read(row)).collect()
 }
 
-/// At most `limit` messages from `offset` on, as of now. Fails with 55000 if retention has passed that offset.
+/// Reads at most `limit` messages of a partition from `offset` on, at a new snapshot. Fails with 55000 if retention has
+/// deleted that offset.
 pub async fn read(
     worker: &Worker,
     claimant: Claimant,
@@ -101,7 +103,8 @@ pub fn check_retained(
     ))
 }
 
-/// The first messages of a range, up to about [`GROUP_BATCH_BYTES`]. `retained` must be of the same snapshot.
+/// Reads the first messages in a range of offsets, up to about [`GROUP_BATCH_BYTES`]. `retained` must have been read at the
+/// same snapshot as `statement`.
 pub async fn read_at(
     worker: &Worker,
     statement: &Arc<Statement>,

@@ -16,12 +16,12 @@ use nodedb_sql::parse::without_secrets;
 
 use super::listed::Listed;
 
-/// What of statements goes into the log.
+/// The settings that control which statements are logged, and in how much detail.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Logging {
-    /// Those that take at least as long, nanoseconds; `None`: none for their time.
+    /// Statements that take at least this many nanoseconds are logged. `None` turns off the logging of slow statements.
     pub slow_ns: Option<u64>,
-    /// The values of their parameters too.
+    /// Whether the log includes the parameter values of statements.
     pub parameters: bool,
 }
 
@@ -30,23 +30,23 @@ const SHOWN_BYTES_MAX: usize = 4 << 10;
 /// Most bytes of a failed statement that are searched for passwords.
 const SEARCHED_BYTES_MAX: usize = 16 * SHOWN_BYTES_MAX;
 
-/// Where a session comes from.
+/// The connection details of a session, such as its protocol and client address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
     pub protocol: Protocol,
     pub client: Option<SocketAddr>,
-    /// `None` when the connection is plain.
+    /// The TLS parameters of the connection. `None` if it is not encrypted.
     pub encryption: Option<Encryption>,
-    /// The database that the client has named, if it is not the one that its worker is in.
+    /// The database that the client asked for, if it differs from the worker's database.
     pub database: Option<DatabaseId>,
 }
 
 /// How a connection is encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Encryption {
-    /// As PostgreSQL writes it: `TLSv1.3`.
+    /// The TLS version as PostgreSQL shows it, such as `TLSv1.3`.
     pub version: &'static str,
-    /// `TLS13_AES_256_GCM_SHA384`
+    /// The name of the cipher suite, such as `TLS13_AES_256_GCM_SHA384`.
     pub cipher: &'static str,
 }
 
@@ -80,7 +80,7 @@ pub struct Activity {
     pub database: DatabaseId,
     pub database_name: Arc<str>,
     pub origin: Origin,
-    /// When the session began, as all times here in microseconds since 1970.
+    /// The time when the session began. Like all times in this type, it is in microseconds since 1970.
     pub begun_us: i64,
     pub listed: Listed,
     clock: Arc<Clock>,
@@ -88,7 +88,7 @@ pub struct Activity {
     present: Mutex<Present>,
 }
 
-/// What changes with every statement.
+/// The part of a session's activity that changes with every statement.
 #[derive(Clone, Default)]
 pub struct Present {
     pub application: Arc<str>,
@@ -146,7 +146,7 @@ impl Activity {
         }
     }
 
-    /// Shows that it waits for the row locks of these transactions, until the result is dropped.
+    /// Marks the session as waiting for the row locks of these transactions, until the returned guard is dropped.
     pub fn wait_for_rows(self: Arc<Self>, holders: Vec<TxnId>) -> RowLockWait {
         self.lock().row_lock_holders = holders;
         RowLockWait(self)
@@ -156,7 +156,7 @@ impl Activity {
         self.lock().row_lock_holders.clone()
     }
 
-    /// A statement begins.
+    /// Records the start of a statement. Dropping the returned guard records its end.
     pub fn run(self: &Arc<Self>, statement: &Arc<str>, parameters: &Arc<[Value]>) -> Running {
         let now = now_us(&self.clock);
         let mut present = self.lock();
@@ -171,7 +171,7 @@ impl Activity {
         Running(self.clone())
     }
 
-    /// Logs a statement that has failed: as an error where the server is to blame.
+    /// Logs a failed statement. The level is error if the server caused the failure, and info otherwise.
     pub fn failed(&self, statement: &str, failure: &Failure) {
         let (session, user) = (self.session.0, &*self.user);
         // A long text is not searched to its end, so its message counts as secret too.
@@ -208,7 +208,7 @@ impl Activity {
         }
     }
 
-    /// Logs that a client has connected, and that it has gone when the result is dropped.
+    /// Logs that a client has connected. Dropping the returned guard logs the disconnect.
     pub fn connected(self: &Arc<Self>) -> Connected {
         self.log_connection("connection opened");
         Connected(self.clone())
@@ -259,7 +259,7 @@ impl Activity {
     }
 }
 
-/// Microseconds since 1970.
+/// Returns the current time in microseconds since 1970.
 pub fn now_us(clock: &Clock) -> i64 {
     clock.time().unix_us()
 }
@@ -270,7 +270,7 @@ fn is_of_server(code: SqlState) -> bool {
     ["53", "58", "XX"].contains(&&code.code()[..2])
 }
 
-/// As much of a text as is shown or logged.
+/// Truncates a text to the maximum length that is shown or logged.
 pub fn cut(text: &str) -> &str {
     &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)]
 }
@@ -307,7 +307,7 @@ impl Drop for RowLockWait {
     }
 }
 
-/// A client that is connected.
+/// A guard for a client's connection. Dropping it logs the disconnect.
 pub struct Connected(Arc<Activity>);
 
 impl Drop for Connected {
@@ -316,7 +316,7 @@ impl Drop for Connected {
     }
 }
 
-/// A statement that runs; dropping it is its end.
+/// A guard for a running statement. Dropping it records the end of the statement.
 pub struct Running(Arc<Activity>);
 
 impl Running {

@@ -9,15 +9,15 @@ use nodedb_bridge::key_operation::PlacedOperation;
 use nodedb_types::{ActorId, CollectionId, Result};
 use tokio::sync::Notify;
 
-/// The tables that operations work on.
+/// The tables that a batch of key operations works on.
 #[derive(Clone, Debug)]
 pub struct OperationTables {
     pub collections: Arc<[CollectionId]>,
-    /// They answer before what they have written is durable, unless several cores take part.
+    /// Whether the operations reply before their writes are durable. This does not apply if several cores take part.
     pub is_lazy: bool,
 }
 
-/// The result of an operation. `None`: it had no effect, and must be sent again separately.
+/// The result of a key operation. `None` means that it had no effect, and must be sent again separately.
 pub type Outcome = Option<Result<Box<[u8]>>>;
 
 /// A batch takes no more clients from so many operations on, or from so many bytes of their requests.
@@ -25,11 +25,11 @@ const OPERATIONS_MAX: usize = 512;
 
 const BYTES_MAX: usize = 128 << 10;
 
-/// The batches of a worker.
+/// The batches of key operations that a worker is collecting or has sent.
 #[derive(Default)]
 pub struct Batches {
     pub(crate) open: RefCell<Vec<Rc<Batch>>>,
-    /// Those that are on the cores.
+    /// The batches that have been sent to the cores and have not finished.
     pub(crate) sent: RefCell<Vec<Rc<Batch>>>,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Batch {
     pub(crate) actor: ActorId,
     pub(crate) writes: bool,
     pub(crate) content: RefCell<Content>,
-    /// It is full, or a batch that it waits for has ended.
+    /// Notified when the batch is full, or when a batch that it waits for has ended.
     pub(crate) may_go: Notify,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Batch {
 pub(crate) struct Content {
     pub(crate) operations: Vec<PlacedOperation>,
     pub(crate) bytes: usize,
-    /// In the order of their operations, each with the number of these.
+    /// For each client, the number of its operations and the channel for their outcomes. The order matches `operations`.
     pub(crate) clients: Vec<(usize, oneshot::Sender<Vec<Outcome>>)>,
 }
 

@@ -39,8 +39,8 @@ tokio::task_local! {
     static TASK: Arc<Cancel>;
 }
 
-/// Runs a task that may serve a client. If the client's session is terminated, the task gets [`FAREWELL`] to end, and is
-/// then dropped. So a client that does not read keeps no locks, whatever its protocol waits for (B2).
+/// Runs a task that may serve a client. If the client's session is terminated, the task has [`FAREWELL`] to finish, and is
+/// then dropped. So a client that stops reading cannot keep its locks, whatever the protocol is waiting for (B2).
 pub(crate) async fn until_terminated(task: impl Future<Output = ()>) {
     let flag = Arc::new(Cancel::default());
     let overdue = async {
@@ -52,7 +52,8 @@ pub(crate) async fn until_terminated(task: impl Future<Output = ()>) {
 }
 
 impl Cancel {
-    /// Makes the termination of this session end the calling task, if that runs in [`until_terminated`].
+    /// Links this flag to the calling task, so that terminating the session ends the task. It has an effect only inside
+    /// [`until_terminated`].
     pub(crate) fn attach_to_task(&self) {
         if let Ok(task) = TASK.try_with(Arc::clone) {
             self.task.get_or_init(|| task);
@@ -65,13 +66,14 @@ impl Cancel {
         self.waker.wake();
     }
 
-    /// The same because the node stops. Like any cancel, it lets a commit that is under way finish.
+    /// Cancels the running statement because the node is shutting down. Like any cancel, it lets a commit that is under way
+    /// finish.
     pub fn raise_for_shutdown(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         self.raise();
     }
 
-    /// Ends the session, whatever it does.
+    /// Terminates the session, whether it is idle or running a statement.
     pub fn terminate(&self) {
         self.terminated.store(true, Ordering::SeqCst);
         self.raise();
@@ -81,7 +83,7 @@ impl Cancel {
         }
     }
 
-    /// Waits until the session is to end; one task at a time.
+    /// Waits until the session is terminated. Only one task may wait at a time.
     pub async fn terminated(&self) {
         poll_fn(|cx| {
             self.connection.register(cx.waker());
@@ -93,7 +95,7 @@ impl Cancel {
         .await;
     }
 
-    /// A statement begins: what was raised before it does not concern it.
+    /// Clears the cancel flag at the start of a statement, so that an earlier cancel request does not affect it.
     pub fn clear(&self) {
         self.raised.store(false, Ordering::SeqCst);
         // In this order, so that an end of the session that comes in between is not lost.
@@ -137,23 +139,23 @@ impl Cancel {
 #[derive(Clone)]
 pub struct Deadline {
     pub cancel: Arc<Cancel>,
-    /// Nanoseconds of the monotone clock.
+    /// The time at which the statement times out, in nanoseconds of the monotonic clock.
     pub deadline_ns: Option<u64>,
     pub runtime: Rc<dyn Runtime>,
-    /// The role's share of the statements' memory, or a part of it for a query that its client can pause. `None`: the
-    /// work counts as the node's own.
+    /// The memory pool that the statement draws on: its role's share, or a part of that share for a query that the client
+    /// can pause. `None` means that the work counts as the node's own.
     pub pool: Option<Arc<MemoryPool>>,
     /// The statement's span, if it is traced.
     pub trace: Option<Arc<Parent>>,
 }
 
 impl Deadline {
-    /// An account for the statement.
+    /// Creates a memory account for the statement.
     pub fn account(&self, node: &Node) -> Arc<MemoryAccount> {
         node.account_in(self.pool.as_ref().unwrap_or(&node.memory))
     }
 
-    /// In whose share the statement runs.
+    /// Returns the claimant whose share of the node's resources the statement uses.
     pub fn claimant(&self) -> Claimant {
         (self.pool.as_ref()).map_or(Claimant::Superuser, |pool| pool.claimant())
     }

@@ -16,22 +16,22 @@ use super::recall_table::{batch_of, columns_of};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FollowerReads {
     Off,
-    /// It sees every commit that was acknowledged before its statement.
+    /// The session may run on a follower. Each statement sees every commit that was acknowledged before it began.
     On,
-    /// It sees what the follower has, and needs no leader.
+    /// The session may run on a follower, and reads what that follower has applied. It needs no leader.
     Stale,
 }
 
-/// The Raft thread, as the server offers it to sessions.
+/// The interface through which sessions reach the Raft thread. The server provides it.
 pub trait Raft: Send + Sync {
     /// The number of this node.
     fn id(&self) -> u64;
-    /// Each election raises it.
+    /// The current Raft term. Each election increases it.
     fn term(&self) -> u64;
     fn nodes(&self) -> Vec<NodeInfo>;
-    /// This follower has applied all commits up to this timestamp.
+    /// The closed timestamp: this follower has applied all commits up to it.
     fn closed(&self) -> CommitTs;
-    /// No entry that was committed since this node started has a later timestamp.
+    /// An upper bound for the timestamps of all Raft entries that were committed since this node started.
     fn ceiling(&self) -> CommitTs;
     /// Waits until this follower has applied all commits that were acknowledged before the call, and gives a closed
     /// timestamp that covers them. Fails with 57P03 after some seconds.
@@ -40,35 +40,38 @@ pub trait Raft: Send + Sync {
     fn check(&self) -> BoxFuture<'_, Result<Vec<Difference>>>;
 }
 
-/// The role of a control plane. It never goes back: a node that loses the lead starts a new one.
+/// The role of a control plane in its cluster. It only moves towards leading: a node that loses the leadership starts a new
+/// control plane.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Role {
-    /// It relays its clients to the leader, and serves only reads that ask for a follower.
+    /// The node is a follower. It relays its clients to the leader, and serves only sessions that ask for follower reads.
     Following,
-    /// It serves nobody while it ends its start.
+    /// The node is becoming the leader. It serves no clients until it has finished its startup.
     Promoting,
     Leading,
 }
 
-/// What a row of the catalog belongs to.
+/// The owner of a catalog row: a database, or another catalog row.
 #[derive(Clone, Copy, Debug)]
 pub enum RowOwner {
     Database(DatabaseId),
-    /// The row with this key in this system collection, such as the table of an index.
+    /// The owner is the row with this key in this system collection. For example, a table's row owns the rows of its
+    /// indexes.
     Row(CollectionId, i64),
 }
 
 /// The rows of the catalog by system collection and key, each with the timestamp of its commit and its owner.
 pub type CatalogRows = BTreeMap<(CollectionId, i64), (i64, RowOwner)>;
 
-/// Exists only on a node of a cluster.
+/// The control plane's cluster state. It exists only on a node that belongs to a cluster.
 pub struct Cluster {
     pub raft: Box<dyn Raft>,
     pub replica: Arc<Replica>,
     role: watch::Sender<Role>,
-    /// The snapshot at which a follower last read the catalog. Its holder alone moves the follower's clock.
+    /// The snapshot at which a follower last read the catalog. Only the holder of this lock may advance the follower's
+    /// clock.
     pub catalog_read_at: futures::lock::Mutex<Option<CommitTs>>,
-    /// The rows of the catalog at that snapshot. It is locked after `catalog_read_at`.
+    /// The catalog's rows as of `catalog_read_at`. Lock `catalog_read_at` before this mutex.
     pub catalog_rows: futures::lock::Mutex<CatalogRows>,
 }
 
@@ -91,7 +94,7 @@ impl Cluster {
         self.role.send_modify(|role| *role = to.max(*role));
     }
 
-    /// Whether this node serves all statements now.
+    /// Whether this node is the leader and holds its lease, so that it can serve all statements.
     pub fn is_leading(&self) -> bool {
         self.role() == Role::Leading && self.replica.holds_lease()
     }
@@ -111,7 +114,7 @@ const COLUMNS: [(&str, DataType); 10] = [
     ("version", TEXT),
 ];
 
-/// `ndb_nodes`. It is empty on a node without a cluster.
+/// The virtual table `ndb_nodes`. It is empty on a node without a cluster.
 pub(super) struct NodeTable(pub Option<Arc<Cluster>>);
 
 fn row(node: NodeInfo) -> [Value; COLUMNS.len()] {

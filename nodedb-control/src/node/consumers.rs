@@ -24,13 +24,13 @@ use crate::catalog::consumer::{self, Definition, Position};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum State {
-    /// It has nothing to do.
+    /// The consumer is idle and waits for events.
     #[default]
     Waiting,
     Running,
-    /// Its last attempt has failed.
+    /// The consumer's last attempt failed, and it will try again.
     Retrying,
-    /// Events that it needs are no longer retained.
+    /// The consumer has stopped, because events that it needs are no longer retained.
     Stopped,
 }
 
@@ -38,18 +38,19 @@ pub enum State {
 pub struct Progress {
     pub state: State,
     pub is_paused: bool,
-    /// A restored copy holds it. Only [`Consumers::list`] sets this.
+    /// Whether the consumer is held back because the node was restored from a backup. Only [`Consumers::list`] sets this.
     pub is_held: bool,
     pub is_dropped: bool,
     pub position: Position,
     /// The consumer reached `position` with this version of the catalog, or with a later one.
     pub catalog_version: u64,
-    /// The commit in its row. It is behind `position` while there are no events for it.
+    /// The commit timestamp stored in the consumer's row. It lags behind `position` while there are no events for the
+    /// consumer.
     pub saved: CommitTs,
     pub events: u64,
     pub failures: u64,
     pub dead_letters: u32,
-    /// Changes that came too late for a frozen bucket of a view.
+    /// The number of changes that an incremental view ignored because their time bucket was frozen.
     pub dropped: u64,
     /// The last failure. It stays after a success.
     pub error: Option<Failure>,
@@ -67,7 +68,7 @@ impl Progress {
         }
     }
 
-    /// The age of its position in seconds, or 0 if it has nothing to do. `None` if it has no position yet.
+    /// Returns the age of the consumer's position in seconds, or 0 if it is idle. `None` if it has no position yet.
     pub fn lag_seconds(&self, now_ms: u64) -> Option<f64> {
         match self.position.commit_ts {
             _ if self.state == State::Waiting && !self.is_paused && !self.is_held => Some(0.0),
@@ -77,7 +78,7 @@ impl Progress {
     }
 }
 
-/// One consumer's state, for any thread.
+/// The in-memory status of one consumer, which any thread may access.
 #[derive(Default)]
 pub struct Status {
     progress: watch::Sender<Progress>,
@@ -99,7 +100,7 @@ impl Status {
         self.progress.send_modify(change);
     }
 
-    /// Counts what a schedule has run or a group has taken, or its failure.
+    /// Records the outcome of a schedule's run or a consumer group's read: the number of events, or the failure.
     pub(crate) fn note(&self, outcome: std::result::Result<u64, &Failure>) {
         self.update(|progress| match outcome {
             Ok(events) => progress.events += events,
@@ -110,12 +111,12 @@ impl Status {
         });
     }
 
-    /// Makes its task look for events now.
+    /// Wakes the consumer's task, so that it looks for events now.
     pub(crate) fn wake(&self) {
         self.wake.send_modify(|_| {});
     }
 
-    /// Makes its task read its row again, without waiting for the end of a backoff.
+    /// Makes the consumer's task read its stored row again, without waiting for a backoff to end.
     pub(crate) fn altered(&self) {
         self.wake.send_modify(|changes| *changes += 1);
     }
@@ -155,21 +156,24 @@ impl Status {
     }
 }
 
-/// The counters through which consumers hold back the log. The cores share them.
+/// The counters through which consumers keep the cores from releasing WAL that they still need. They are shared with the
+/// cores.
 pub struct LogHold {
-    /// Bytes that all cores have logged since the start.
+    /// The number of bytes that all cores have written to the WAL since startup.
     pub logged: Arc<AtomicU64>,
-    /// The value of `logged` at the oldest position. 0: that lies before this start. The maximum: there is none.
+    /// The value that `logged` had at the oldest consumer position. It is 0 if that position is from before this startup,
+    /// and `u64::MAX` if no consumer needs the log.
     pub needed_from: Arc<AtomicU64>,
 }
 
-/// Timestamps of this start, oldest first. Later commits are logged after the bytes that stand beside each.
+/// Samples that map commit timestamps to WAL bytes since startup, oldest first. Commits after a sample's timestamp are
+/// logged after its byte count.
 #[derive(Default)]
 pub struct LogSamples(VecDeque<(CommitTs, u64)>);
 
 impl LogSamples {
-    /// Tells the cores how much log lies behind the oldest position. `newest` is not below any commit that is logged.
-    /// `saved` gives a consumer's stored position, or `None` if it needs no log.
+    /// Tells the cores how much WAL to keep for the oldest consumer position. `newest` must return a timestamp that is not
+    /// below any logged commit. `saved` returns a consumer's stored position, or `None` if it needs no log.
     pub fn hold_log(
         &mut self,
         node: &super::Node,
@@ -215,13 +219,14 @@ impl LogSamples {
 pub struct Consumers {
     all: Mutex<BTreeMap<CollectionId, Arc<Status>>>,
     pub held: HeldJobs,
-    /// The server sets it at startup.
+    /// The counters through which consumers retain WAL. The server sets them at startup.
     pub log: OnceLock<LogHold>,
-    /// The same.
+    /// The interface for requests to other servers. The server sets it at startup.
     pub outbound: OnceLock<Box<dyn Outbound>>,
-    /// The same, if it was built with the local provider of embeddings.
+    /// The embedding models that run in this process. The server sets them at startup, if it was built with the local
+    /// provider.
     pub local_models: OnceLock<Box<dyn LocalModels>>,
-    /// The node sets it.
+    /// The time source of the consumers. The node sets it.
     pub(super) time: OnceLock<Arc<dyn TimeSource>>,
 }
 
@@ -234,7 +239,7 @@ impl Consumers {
         self.entries().entry(id).or_default().clone()
     }
 
-    /// Forgets all consumers but these.
+    /// Removes the status of every consumer that is not in `present`, and marks it as dropped.
     pub(crate) fn retain(&self, present: &[Definition]) {
         let present: BTreeSet<_> = present.iter().map(|known| known.id).collect();
         self.entries().retain(|id, status| {
@@ -247,13 +252,13 @@ impl Consumers {
         });
     }
 
-    /// Fails with 0A000 on a node that cannot connect to others.
+    /// Returns the interface for requests to other servers. Fails with 0A000 if this node has none.
     pub(crate) fn outbound(&self) -> Result<&dyn Outbound> {
         let outbound = self.outbound.get().map(|outbound| &**outbound);
         outbound.ok_or_else(|| Failure::unsupported("a request to another server on this node"))
     }
 
-    /// Fails with 0A000 on a node without that provider.
+    /// Returns the provider of local embedding models. Fails with 0A000 if this node has none.
     pub(crate) fn local_models(&self) -> Result<&dyn LocalModels> {
         self.local_models
             .get()
@@ -304,7 +309,7 @@ pub(crate) const COLUMNS: [(&str, DataType); 12] = [
     ("dropped", DataType::Int8),
 ];
 
-/// `ndb_consumers`. An error can quote rows, so a role sees only the consumers that it owns.
+/// The virtual table `ndb_consumers`. An error can quote rows, so a role sees only the consumers that it owns.
 pub(crate) struct ConsumerTable {
     pub sessions: Arc<Registry>,
     pub catalog: Arc<Snapshot>,

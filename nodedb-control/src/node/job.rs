@@ -27,15 +27,15 @@ impl JobState {
     }
 }
 
-/// One job: `done` of `total` rows per core, added up.
+/// A long-running job that `SHOW JOBS` lists, such as an index build. Its progress is counted in rows for each core.
 #[derive(Debug)]
 pub struct Job {
     pub id: u64,
     pub kind: &'static str,
-    /// What it works on, such as the index's name.
+    /// The name of the object that the job works on, such as an index.
     pub object: String,
     pub started: CommitTs,
-    /// Who has asked for it.
+    /// The role that started the job.
     pub role: RoleId,
     pub database: DatabaseId,
     /// By core.
@@ -49,7 +49,7 @@ impl Job {
         self.progress[core].1.store(total, Ordering::Relaxed);
     }
 
-    /// Rows done and in all, as far as known.
+    /// Returns the number of rows done and the total number of rows, as far as they are known.
     pub fn progress(&self) -> (u64, u64) {
         self.progress.iter().fold((0, 0), |(done, total), part| {
             (
@@ -73,7 +73,7 @@ impl Job {
     }
 }
 
-/// The jobs of this run: those that run and the last that ended.
+/// The running jobs of the node, and those that finished most recently.
 #[derive(Debug, Default)]
 pub struct Jobs {
     last_id: AtomicU64,

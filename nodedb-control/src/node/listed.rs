@@ -10,12 +10,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use nodedb_expr::catalog::{Fields, StateView};
 use nodedb_types::Value;
 
-/// What is shown of an object besides its name and its text.
+/// The details that are listed for a prepared statement or a cursor, besides its name and text.
 pub enum Details {
     Statement {
-        /// The OIDs of the types.
+        /// The type OIDs of the statement's parameters.
         parameters: Vec<u32>,
-        /// `PREPARE … AS `, if SQL has prepared it. The text that follows is shared with the statement.
+        /// The prefix `PREPARE … AS `, if the statement was prepared in SQL. The rest of the text is shared with the
+        /// statement.
         head: Option<String>,
     },
     Cursor {
@@ -33,11 +34,11 @@ struct Entry {
     runs: Arc<AtomicU64>,
 }
 
-/// Those of one session, oldest first.
+/// The list of one session's prepared statements and cursors, oldest first.
 #[derive(Clone, Default)]
 pub struct Listed(Arc<Mutex<BTreeMap<u64, Entry>>>);
 
-/// The place of an object in its session's list.
+/// A handle that keeps a prepared statement or a cursor in its session's list until it is dropped.
 pub struct Listing {
     list: Listed,
     number: u64,

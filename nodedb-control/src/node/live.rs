@@ -15,17 +15,17 @@ use nodedb_types::CollectionId;
 use nodedb_types::limits::LIVE_INBOX_SHARE_OF_NODE;
 
 pub struct Live {
-    /// The server sets it at startup.
+    /// The router of write events to live queries. The server sets it at startup.
     pub router: OnceLock<Arc<dyn LiveRouter>>,
-    /// For the changed rows that wait in inboxes.
+    /// The memory pool for changed rows that wait in the inboxes of live queries.
     pub memory: Arc<MemoryPool>,
-    /// One unit for each table that a live query reads.
+    /// The quota of watched tables. A live query takes one unit for each table that it reads.
     pub watches: Shares,
-    /// Live queries that exist.
+    /// The number of live queries that currently exist.
     pub queries: AtomicU64,
-    /// Runs of whole queries, the first ones included.
+    /// The number of times that a live query was run in full, including its first run.
     pub runs: AtomicU64,
-    /// Changed rows that were passed to queries.
+    /// The number of changed rows that were passed to live queries.
     pub rows_tested: AtomicU64,
     tables: Mutex<Tables>,
 }
@@ -72,7 +72,8 @@ impl Live {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a reader. If it returns a step, the caller applies it on all cores and then calls [`Live::emitted`].
+    /// Registers a live query as a reader of a table. If it returns a step, the caller must apply it on all cores and then
+    /// call [`Live::emitted`].
     pub fn enter(&self, collection: CollectionId) -> Option<SchemaStep> {
         let mut tables = self.tables();
         let watched = tables.watched.entry(collection).or_default();
@@ -86,7 +87,8 @@ impl Live {
         }
     }
 
-    /// The reverse of [`Live::enter`]. The last reader gets the step that ends the events.
+    /// Unregisters a reader that [`Live::enter`] has registered. For the last reader it returns the step that turns the
+    /// table's events off.
     pub fn leave(&self, collection: CollectionId) -> Option<SchemaStep> {
         let mut tables = self.tables();
         let watched = tables.watched.get_mut(&collection)?;

@@ -65,42 +65,43 @@ use plans::PlanCache;
 use polls::Polls;
 use registry::Registry;
 
-/// What is fixed for the life of a node.
+/// The settings that stay fixed while a node runs.
 #[derive(Clone)]
 pub struct NodeConfig {
     pub cores: u16,
     pub shards: u16,
     /// Seed of the hash that places keys on shards.
     pub key_seed: u64,
-    /// Most bytes that one statement's new rows and held replies may take.
+    /// The maximum number of bytes for one statement's new rows and buffered replies.
     pub statement_bytes_max: usize,
-    /// Most bytes that one statement may hold in memory.
+    /// The maximum number of bytes that one statement may hold in memory.
     pub statement_memory_max: usize,
     /// Bytes that all statements together may hold.
     pub statements_memory_max: usize,
-    /// A COPY of more bytes of rows writes while it reads, half as many bytes for a core at a time.
+    /// The size in bytes above which a `COPY` streams its rows to the cores while it is still reading. Each request to a
+    /// core then holds about half this size.
     pub load_bytes_min: usize,
     pub logging: Logging,
 }
 
-/// Shared by all workers.
+/// The state that all workers of a node share.
 pub struct Node {
     pub config: NodeConfig,
     /// The memory pool of all statements.
     pub memory: Arc<MemoryPool>,
-    /// The part of it that sessions may keep between their statements.
+    /// The part of the statements' memory pool that sessions may keep between statements.
     pub kept: Arc<MemoryPool>,
     pub clock: Arc<Clock>,
     pub catalogs: Catalogs,
     pub footprints: Footprints,
-    /// Held while an id is drawn.
+    /// The lock that is held while a catalog id is allocated.
     pub ids: futures::lock::Mutex<()>,
     pub jobs: Jobs,
     pub audit: audit::Log,
     pub sessions: Arc<Registry>,
-    /// Clients from other machines may reach the node, so the superuser must have a password.
+    /// Whether clients on other machines can reach the node. If so, the superuser must have a password.
     pub is_on_network: AtomicBool,
-    /// What the listeners share. Its type belongs to `nodedb-protocol`.
+    /// The state that the protocol listeners share. Its concrete type is defined in `nodedb-protocol`.
     pub listeners: OnceLock<Box<dyn Any + Send + Sync>>,
     pub victims: Victims,
     pub advisory: Advisory,
@@ -109,9 +110,9 @@ pub struct Node {
     pub statistics: statistics::Statistics,
     pub polls: Arc<Polls>,
     pub shutdown: Shutdown,
-    /// Threads for relational plans; without them such a plan runs where its rows are read.
+    /// The threads that run relational plans. If `None`, such a plan runs on the thread that reads its result.
     pub executor: Option<nodedb_executor::Executor>,
-    /// Threads for long steps of statements; without them a worker does everything itself.
+    /// The threads that run long steps of statements. If unset, a worker runs these steps itself.
     pub offload: OnceLock<Arc<Offload>>,
     pub row_ids: RowIds,
     /// Serves change streams. The server sets it at startup.
@@ -125,13 +126,13 @@ pub struct Node {
     pub backups: OnceLock<Box<dyn Backups>>,
     /// Reads files as tables. The program that embeds the server sets it.
     pub files: OnceLock<Arc<dyn Files>>,
-    /// The server sets it at startup, if it exports traces.
+    /// The tracer, which the server sets at startup if it exports traces.
     pub tracer: OnceLock<Arc<Tracer>>,
-    /// Called when a decision may or may not be durable: the process must not go on.
+    /// Called when it is unknown whether a commit decision is durable. The process must not continue after that.
     pub fatal: Box<dyn Fn(&Failure) + Send + Sync>,
 }
 
-/// Counts of this run, for `/metrics`.
+/// The node's counters since startup, for `/metrics`.
 #[derive(Default)]
 pub struct Counters {
     pub statements: AtomicU64,
@@ -142,7 +143,7 @@ pub struct Counters {
     pub connections: AtomicU64,
     /// 1 when a core is read-only until restart.
     pub read_only: AtomicU64,
-    /// Cores that refuse writes because the disk is full.
+    /// The number of cores that refuse writes because the disk is full.
     pub disk_full: AtomicU64,
 }
 
@@ -251,23 +252,23 @@ impl Sessions for Node {
 }
 
 impl Node {
-    /// `None` on a node that belongs to no cluster.
+    /// Returns the node's cluster state, or `None` if it belongs to no cluster.
     pub fn cluster(&self) -> Option<&Arc<cluster::Cluster>> {
         self.sessions.cluster.get()
     }
 
-    /// Whether another node of its cluster does the writing.
+    /// Whether this node is a follower in a cluster, so that another node handles the writes.
     pub fn is_following(&self) -> bool {
         self.cluster()
             .is_some_and(|known| known.role() == cluster::Role::Following)
     }
 
-    /// A new memory account in the share of a claimant. A statement takes [`Deadline::account`].
+    /// Creates a memory account in a claimant's share. Statements use [`Deadline::account`] instead.
     pub fn account(&self, claimant: Claimant) -> Arc<MemoryAccount> {
         self.account_in(&self.memory.share_of(claimant))
     }
 
-    /// A new account that borrows from a part of the statements' memory.
+    /// Creates a memory account that draws on `pool`, a part of the statements' memory.
     pub fn account_in(&self, pool: &Arc<MemoryPool>) -> Arc<MemoryAccount> {
         let most = pool.limit().min(self.config.statement_memory_max);
         Arc::new(MemoryAccount::of(pool.clone(), most))
@@ -288,19 +289,20 @@ impl std::ops::Deref for Worker {
     }
 }
 
-/// What a worker has for all databases.
+/// The state of a worker that is shared across all databases.
 pub struct WorkerState {
     pub node: Arc<Node>,
     pub dispatcher: Dispatcher,
     pub slot: SnapshotSlot,
     pub runtime: Rc<dyn Runtime>,
     pub plans: PlanCache,
-    /// The plans of nested statements. They have more rights than their role, so a client's text must never find one.
+    /// The plan cache for nested statements. It is separate because these plans have more privileges than their role, so a
+    /// client's statement must never hit one.
     pub nested_plans: PlanCache,
     /// The compiled bodies of routines. Their type belongs to the sessions, which are a higher layer.
     pub routines: std::cell::OnceCell<Box<dyn std::any::Any>>,
     pub batches: Batches,
-    /// Time that computations have taken since one of them last let the other tasks run, nanoseconds.
+    /// The nanoseconds that computations have taken since one of them last yielded to the worker's other tasks.
     pub computed_ns: std::cell::Cell<u64>,
     pub counted: statistics::Cache,
 }
@@ -324,18 +326,18 @@ impl Worker {
         Rc::new(Worker { catalog, state })
     }
 
-    /// The same worker in the database of this catalog.
+    /// Returns a handle to this worker for the database of the given catalog.
     pub fn with_catalog(&self, catalog: Arc<Published>) -> Rc<Worker> {
         let state = self.state.clone();
         Rc::new(Worker { catalog, state })
     }
 
-    /// The same worker in another database. Fails with 3D000 if there is none of this name.
+    /// Returns a handle to this worker for the named database. Fails with 3D000 if there is no such database.
     pub fn in_database(&self, name: &str) -> Result<Rc<Worker>> {
         self.with_database(self.node.catalogs.shared().database_named(name)?.id)
     }
 
-    /// The same by the database's id.
+    /// Returns a handle to this worker for the database with this id. Fails with 3D000 if it has been dropped.
     pub fn with_database(&self, id: DatabaseId) -> Result<Rc<Worker>> {
         let dropped = || {
             Failure::new(
@@ -356,7 +358,7 @@ impl Worker {
             .database(self.database(), &self.node.catalogs)
     }
 
-    /// A request of the server itself, which reads at `snapshot`.
+    /// Creates the statement for the server's own requests to the cores, which read at `snapshot`.
     pub fn system_statement(&self, snapshot: CommitTs) -> Arc<Statement> {
         self.statement_for(Claimant::Superuser, snapshot)
     }
@@ -396,7 +398,8 @@ impl Worker {
         })
     }
 
-    /// What a statement's values depend on besides its parameters, for one execution.
+    /// Builds the environment for one execution of a statement: the inputs besides its parameters, such as the current time
+    /// and the random seed.
     pub fn environment(&self, session: &Arc<SessionInfo>) -> Environment {
         let now_us = self.node.clock.time().unix_us();
         Environment {

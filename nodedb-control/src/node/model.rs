@@ -25,8 +25,8 @@ const INLINE_ANSWER_BYTES: usize = 64 << 10;
 
 /// Models that run in the server's process. `nodedb-server` implements it behind a cargo feature.
 pub trait LocalModels: Send + Sync {
-    /// One vector for each text. `model`: a name on the hub, or the absolute path of a folder. The first call loads it.
-    /// Dropping the future stops the work.
+    /// Returns one embedding vector for each text. `model` is a name on the model hub, or the absolute path of a folder.
+    /// The first call loads the model, and dropping the future stops the work.
     fn embed<'a>(
         &'a self,
         model: &'a str,
@@ -49,9 +49,9 @@ struct Item {
 #[derive(Default)]
 pub struct Embedder {
     client: Option<Box<dyn Client>>,
-    /// The pause that the last answer has asked for.
+    /// The delay before a retry that the endpoint's last response asked for.
     pub retry_after: Duration,
-    /// Whether the last call has failed in a way that is likely to pass.
+    /// Whether the last call failed with an error that is probably temporary.
     pub is_unavailable: bool,
 }
 

@@ -44,16 +44,17 @@ impl Notification {
 #[derive(Debug)]
 pub enum Subscription {
     Listen(String),
-    /// `None`: all channels.
+    /// Stops listening on a channel, or on all channels if it is `None`.
     Unlisten(Option<String>),
 }
 
-/// What one transaction publishes.
+/// The notifications and subscription changes that one transaction publishes when it commits.
 pub struct Publication {
     pub session: SessionId,
     /// Only listeners in this database get the notifications.
     pub database: DatabaseId,
-    /// Applied to the session's listener first, so it gets its own notifications.
+    /// The transaction's `LISTEN` and `UNLISTEN` changes. They are applied before the notifications are delivered, so the
+    /// session receives its own.
     pub subscriptions: Vec<(Arc<Listener>, Subscription)>,
     pub notifications: Vec<Arc<Notification>>,
 }
@@ -167,7 +168,7 @@ impl Listener {
         }
     }
 
-    /// Waits until there is something to read; one task at a time.
+    /// Waits until the listener has unread notifications. Only one task may wait at a time.
     pub async fn arrived(&self) {
         poll_fn(|cx| {
             self.waker.register(cx.waker());
@@ -199,7 +200,7 @@ pub struct Queue {
 
 #[derive(Default)]
 struct State {
-    /// Those with a channel.
+    /// The listeners that are subscribed to at least one channel, by session.
     listeners: BTreeMap<SessionId, Arc<Listener>>,
     /// By their timestamp, then by the one at which they were taken. `None` while the commit is under way.
     tickets: BTreeMap<(CommitTs, CommitTs), Option<Waiting>>,
@@ -208,7 +209,7 @@ struct State {
 /// The notifications of a commit, and the signal that they are delivered.
 type Waiting = (Publication, oneshot::Sender<()>);
 
-/// A place in the commit order. Dropping it publishes nothing.
+/// A transaction's place in the order in which notifications are delivered. Dropping it without a commit publishes nothing.
 pub struct Ticket<'q> {
     queue: &'q Queue,
     taken: CommitTs,
@@ -216,7 +217,7 @@ pub struct Ticket<'q> {
 }
 
 impl Queue {
-    /// Call this before the commit gets its timestamp.
+    /// Takes a ticket for a transaction that is about to commit. Call this before the commit gets its timestamp.
     pub fn ticket(&self, clock: &Clock) -> Ticket<'_> {
         let mut state = locked(&self.state);
         let taken = clock.next();
@@ -228,7 +229,7 @@ impl Queue {
         }
     }
 
-    /// The fraction of the limit that is in use.
+    /// The fraction of the notification queue's size limit that is in use.
     pub fn usage(&self) -> f64 {
         self.used.load(Ordering::Relaxed) as f64 / NOTIFY_QUEUE_BYTES_MAX as f64
     }
@@ -244,7 +245,7 @@ impl Queue {
         locked(&self.state).subscribe(listener, Subscription::Unlisten(None));
     }
 
-    /// The same for a session that ends.
+    /// Closes the listener of a session that is ending, and removes all of its subscriptions.
     pub(super) fn close(&self, listener: &Arc<Listener>) {
         locked(&listener.inbox).is_closed = true;
         self.unlisten_all(listener);
@@ -333,8 +334,8 @@ impl State {
 }
 
 impl Ticket<'_> {
-    /// Publishes for a transaction that has committed. The result is ready when the listeners have it, which waits
-    /// only for commits that began earlier.
+    /// Publishes the notifications of a committed transaction. The returned receiver is ready once the listeners have them.
+    /// Delivery waits only for commits that began earlier.
     pub fn commit(mut self, at: CommitTs, publication: Publication) -> oneshot::Receiver<()> {
         let (published, receiver) = oneshot::channel();
         self.is_committed = true;

@@ -18,16 +18,16 @@ pub trait Outbound: Send + Sync {
 
 /// Sends one request at a time, and keeps its connection between them.
 pub trait Client {
-    /// It has no timeout. Dropping the future closes the connection.
+    /// Sends a request and returns the response. There is no timeout, and dropping the future closes the connection.
     fn send<'a>(&'a mut self, request: &'a Request<'a>) -> LocalBoxFuture<'a, Result<Answer>>;
 }
 
 pub struct Request<'a> {
     pub url: &'a str,
     pub headers: &'a [(&'a str, String)],
-    /// JSON for a `POST`; `None` for a `GET`.
+    /// The JSON body of a `POST` request. `None` makes it a `GET` request.
     pub body: Option<&'a str>,
-    /// With this, the body of an answer with a status of 2xx is read, and a longer one fails.
+    /// If set, the body of a 2xx response is read, and the request fails if the body is longer than this many bytes.
     pub answer_bytes_max: Option<usize>,
 }
 
@@ -36,7 +36,8 @@ pub struct Answer {
     pub retry_after: Option<Duration>,
     /// The target of a redirect, which the client does not follow.
     pub location: Option<String>,
-    /// Empty unless the request has asked for it. With another status than 2xx, it is there only if it is short.
+    /// The response body. It is empty unless the request set `answer_bytes_max`. For a status other than 2xx, only a short
+    /// body is kept.
     pub body: Vec<u8>,
 }
 

@@ -23,7 +23,7 @@ use nodedb_types::name::SearchPath;
 use nodedb_types::text::Style;
 use nodedb_types::{DataType, DatabaseId, Failure, Result, RoleId, SqlState};
 
-/// What is known of a statement's parameters before it is bound.
+/// The declared parameter types or routine variables with which a statement is bound.
 #[derive(Clone, Copy)]
 pub struct Declared<'a> {
     /// The types that a client has declared.
@@ -55,25 +55,25 @@ impl<'a> Declared<'a> {
 /// A statement that is ready to be given parameters.
 pub struct Prepared {
     pub parsed: Arc<Parsed>,
-    /// As the client declared them.
+    /// The parameter types that the client declared.
     pub hints: Vec<Option<DataType>>,
-    /// Set for a statement of a routine.
+    /// The variables that the statement was bound with, if it is part of a routine.
     pub variables: Option<Box<BoundVariables>>,
     pub kind: Kind,
     pub parameters: Vec<DataType>,
-    /// `None` when it gives no rows.
+    /// The result columns. `None` if the statement returns no rows.
     pub columns: Option<Arc<[ResultColumn]>>,
-    /// The catalog it was bound to.
+    /// The version of the catalog that the statement was bound against.
     pub catalog_version: u64,
-    /// Of the session that prepared it, when it was bound.
+    /// The version of the preparing session's settings at the time of binding.
     pub settings_version: u64,
-    /// With whose rights it was bound.
+    /// The role with whose privileges the statement was bound.
     pub role: RoleId,
     pub style: Style,
     pub path: Arc<SearchPath>,
     pub row_security: bool,
     pub system_time: Option<Arc<str>>,
-    /// Of what it was bound to, if that is large.
+    /// The memory charge for the bound statement, if that is large.
     pub memory: Option<Charge>,
     /// Its id in `pg_stat_statements`, once it has been measured.
     pub query_id: std::cell::OnceCell<u64>,
@@ -82,19 +82,19 @@ pub struct Prepared {
 /// The variables that a statement was bound with.
 pub struct BoundVariables {
     pub all: Arc<Variables>,
-    /// The one behind each parameter.
+    /// The variable that each parameter of the statement stands for.
     pub uses: Vec<VariableUse>,
 }
 
 pub enum Kind {
     /// A query or a write, bound.
     Bound(Arc<Bound>),
-    /// `EXPLAIN` of one.
+    /// An `EXPLAIN` of a bound query or write.
     Explain {
         bound: Arc<Bound>,
         options: ExplainOptions,
     },
-    /// Everything else; it is told apart when it runs.
+    /// Any other statement. Its exact kind is examined when it runs.
     Utility,
 }
 
@@ -126,7 +126,8 @@ impl Prepared {
         self.parsed.text.len() * (TREE_BYTES_PER_TEXT_BYTE + 1) + self.bound_bytes()
     }
 
-    /// What keeping it takes, bytes. Unlike the cache's estimate, this counts little for long literals.
+    /// Estimates the bytes needed to keep this prepared statement. Unlike the plan cache's estimate, it gives long literals
+    /// little weight.
     pub fn kept_bytes(&self) -> usize {
         let text = &self.parsed.text;
         let syntax: usize = text.split('\'').step_by(2).map(str::len).sum();
@@ -152,7 +153,8 @@ impl Prepared {
             + self.hints.len() * size_of::<Option<DataType>>()
     }
 
-    /// Fails with 0A000 unless its parameters and columns are those that its client was told.
+    /// Fails with 0A000 unless the statement's parameter types and result columns equal the given ones, which the client
+    /// was told earlier.
     pub(crate) fn check_shape(
         &self,
         parameters: &[DataType],
@@ -170,12 +172,13 @@ impl Prepared {
         self.parsed.writes()
     }
 
-    /// Whether it matters which transaction it is part of. The syntax does not show the effects of calls.
+    /// Whether the statement's effects depend on its transaction, for example because it writes, locks or notifies. Unlike
+    /// a check of the syntax, this includes the effects of function calls.
     pub fn acts(&self) -> bool {
         matches!(&self.kind, Kind::Bound(bound) if bound.has_effects()) || self.parsed.acts()
     }
 
-    /// Whether it receives rows from the client while it runs.
+    /// Whether the statement is a `COPY FROM` or a `COPY TO`.
     pub fn is_copy(&self) -> bool {
         matches!(
             self.parsed.statement,
@@ -183,7 +186,7 @@ impl Prepared {
         )
     }
 
-    /// What clients see a parameter as, if not as its own type.
+    /// Returns the type that clients are told for the parameter at `at`, if it differs from the parameter's internal type.
     pub fn parameter_shown(&self, at: usize) -> Option<CatalogType> {
         match &self.kind {
             Kind::Bound(bound) | Kind::Explain { bound, .. } => {
@@ -262,7 +265,7 @@ pub struct PlanCache {
 }
 
 impl PlanCache {
-    /// The statement as it was prepared for this version of the catalog.
+    /// Looks up a cached statement that was prepared for this version of the catalog.
     pub fn get(
         &self,
         text: &Arc<str>,
@@ -291,7 +294,7 @@ impl PlanCache {
         Some(entry.prepared.clone())
     }
 
-    /// Keeps a statement, unless this is its first use or it is too heavy.
+    /// Adds a statement to the cache, unless this is its first use or it is too large.
     pub fn put(
         &self,
         database: DatabaseId,

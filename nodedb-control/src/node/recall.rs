@@ -28,19 +28,19 @@ const ASSUMED_MISS: f64 = 0.3;
 /// How exact a session wants its nearest-neighbour searches.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Accuracy {
-    /// `vector_recall`.
+    /// The target recall, from the setting `vector_recall`.
     Recall(f32),
-    /// `hnsw.ef_search`.
+    /// A fixed search effort, from the setting `hnsw.ef_search`.
     Ef(u32),
 }
 
 impl Accuracy {
-    /// `None` unless the recall is above 0 and at most 1.
+    /// Creates an accuracy from a target recall. `None` unless the recall is above 0 and at most 1.
     pub fn of_recall(recall: f32) -> Option<Accuracy> {
         (recall > 0.0 && recall <= 1.0).then_some(Accuracy::Recall(recall))
     }
 
-    /// `None` outside of pgvector's range.
+    /// Creates an accuracy from a value of `hnsw.ef_search`. `None` if it is outside pgvector's range of 1 to 1000.
     pub fn of_ef(ef: u32) -> Option<Accuracy> {
         (1..=1000).contains(&ef).then_some(Accuracy::Ef(ef))
     }
@@ -57,7 +57,8 @@ pub struct Kind {
 }
 
 impl Kind {
-    /// `k` is not 0.
+    /// Returns the kind of a query for the `k` nearest rows on `index`. `filter` identifies what its conditions read. `k`
+    /// must not be 0.
     pub fn new(index: IndexId, k: u64, filter: u64) -> Kind {
         let size = k.ilog2();
         Kind {
@@ -147,7 +148,7 @@ pub(super) struct Line {
     pub effort: Option<Effort>,
 }
 
-/// The samples of a node.
+/// The recall samples of all vector indexes on a node.
 #[derive(Default)]
 pub struct Recalls(Mutex<Kinds>);
 
@@ -205,7 +206,7 @@ impl Recalls {
         of.left = of.gap;
     }
 
-    /// How to search for `k` rows with a mean recall of `target`.
+    /// Chooses the search effort that finds `k` rows with a mean recall of `target`.
     pub fn search(&self, kind: Kind, k: u64, target: f32) -> Search {
         let mut kinds = self.kinds();
         let Some(of) = kinds.measured.get_mut(&kind) else {
@@ -219,7 +220,8 @@ impl Recalls {
         }
     }
 
-    /// Every class that has samples, with the effort for its last query.
+    /// Returns the rows of `ndb_vector_recall`: one for each query kind and selectivity class with samples, with the effort
+    /// for its last query.
     pub(super) fn lines(&self) -> Vec<Line> {
         let mut lines = Vec::new();
         for (kind, of) in &self.kinds().measured {

@@ -74,7 +74,7 @@ pub(super) fn columns_of(columns: &[(&str, DataType)]) -> Vec<ResultColumn> {
     columns.iter().map(column).collect()
 }
 
-/// Its rows.
+/// Builds a record batch from the rows of a virtual table with these columns.
 pub(super) fn batch_of<const N: usize>(
     columns: &[(&str, DataType); N],
     rows: impl Iterator<Item = [Value; N]>,

@@ -26,10 +26,10 @@ pub struct Registry {
     shares: Shares,
     pub notifications: Queue,
     pub consumers: Consumers,
-    /// What the sessions' vector queries have measured.
+    /// The recall samples that the sessions' vector queries have measured.
     pub recalls: Recalls,
     pub(super) node: std::sync::OnceLock<std::sync::Weak<super::Node>>,
-    /// The server sets it at startup, on a node of a cluster.
+    /// The cluster state. The server sets it at startup if the node belongs to a cluster.
     pub cluster: std::sync::OnceLock<Arc<super::cluster::Cluster>>,
 }
 
@@ -39,7 +39,7 @@ struct Entry {
     activity: Arc<Activity>,
 }
 
-/// A session's place in the registry; dropping it leaves.
+/// A session's entry in the registry. Dropping it unregisters the session.
 pub struct Registered {
     pub id: SessionId,
     pub cancel: Arc<Cancel>,
@@ -49,7 +49,7 @@ pub struct Registered {
     _permit: Permit,
 }
 
-/// The 53300 of a client that has its share of `capacity` connections or sessions.
+/// Returns the 53300 error for a client that has used up its share of `capacity` connections or sessions.
 pub fn too_many_clients(capacity: usize) -> Failure {
     let message = "sorry, too many clients already";
     Failure::new(SqlState::TooManyConnections, message).with_detail(share::exceeded(capacity))
@@ -60,8 +60,8 @@ impl Registry {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `secret`: what a cancel request must bring along. `activity`: what the session with this id is
-    /// doing. 53300 when the claimant has its share of the sessions.
+    /// Registers a new session. A cancel request for it must present `secret`, and `activity` creates its activity record
+    /// from its id. Fails with 53300 if the claimant has used up its share of the sessions.
     pub fn enter(
         self: &Arc<Self>,
         claimant: Claimant,
@@ -90,7 +90,7 @@ impl Registry {
         })
     }
 
-    /// Stops what the session runs now. A wrong secret does nothing, and nothing is said about it.
+    /// Cancels the running statement of the session with this process id. A wrong secret is silently ignored.
     pub fn cancel(&self, process: u32, secret: &[u8]) {
         let open = self.entries();
         let entry = open.iter().find(|(id, _)| **id as u32 == process);
@@ -109,7 +109,7 @@ impl Registry {
         }
     }
 
-    /// Ends the sessions that may not go on.
+    /// Terminates every session for which `is_gone` returns true.
     pub fn end_those(&self, is_gone: impl Fn(&Activity) -> bool) {
         for entry in self.entries().values() {
             if is_gone(&entry.activity) {
@@ -118,8 +118,8 @@ impl Registry {
         }
     }
 
-    /// Ends the sessions whose role or database is gone, and those of clients that may no longer log in. A job runs as
-    /// an owner, which needs no `LOGIN`.
+    /// Terminates the sessions whose role or database was dropped, and the client sessions whose role may no longer log in.
+    /// A background job runs as an object's owner, and needs no `LOGIN`.
     pub fn end_revoked(&self, catalog: &Snapshot) {
         self.end_those(|session| {
             let has_role = match session.origin.client {
@@ -130,13 +130,13 @@ impl Registry {
         });
     }
 
-    /// What a session does; `None` when it has ended.
+    /// Returns the activity of a session, or `None` if the session has ended.
     pub fn activity(&self, session: SessionId) -> Option<Arc<Activity>> {
         let open = self.entries();
         open.get(&session.0).map(|entry| entry.activity.clone())
     }
 
-    /// What every session does, in the order in which they began.
+    /// Returns the activity of every session, oldest session first.
     pub fn activities(&self) -> Vec<Arc<Activity>> {
         let mut all: Vec<_> = self
             .entries()
@@ -157,8 +157,8 @@ impl Registry {
 }
 
 impl Registry {
-    /// Ends what a session does, or the session itself; false when there is none of that number. 42501 when `may`
-    /// does not hold for its role.
+    /// Cancels the running statement of a session, or terminates the session. Returns false if no session has this process
+    /// id. Fails with 42501 if `may` returns false for the session's role.
     pub fn signal(
         &self,
         process_id: i32,

@@ -13,7 +13,7 @@ use nodedb_types::CollectionId;
 
 use crate::catalog::consumer::Kind;
 
-/// Stands for all jobs in place of a consumer's id.
+/// The id that stands for all jobs where a consumer's id is expected.
 pub(crate) const ALL: CollectionId = CollectionId(0);
 
 struct RestoredCopy {
@@ -22,7 +22,7 @@ struct RestoredCopy {
     resumed: BTreeSet<CollectionId>,
 }
 
-/// Holds nothing, unless the node is a restored copy.
+/// Tracks the jobs that are held back after a restore from a backup. It holds no jobs on a node that was not restored.
 #[derive(Default)]
 pub struct HeldJobs(Mutex<Option<RestoredCopy>>);
 
@@ -42,7 +42,7 @@ impl HeldJobs {
         self.copy().as_ref().map(|copy| copy.database)
     }
 
-    /// Whether a consumer is held.
+    /// Whether a consumer is held back because the node was restored from a backup.
     pub fn holds(&self, kind: Kind, id: CollectionId) -> bool {
         let can_be_held = match kind {
             Kind::Schedule | Kind::Webhook | Kind::Embedding => true,

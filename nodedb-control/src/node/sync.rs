@@ -26,7 +26,7 @@ pub struct State {
     subscriptions: Mutex<BTreeMap<CollectionId, Status>>,
 }
 
-/// Of a subscription's task.
+/// The status of the task that syncs a subscription.
 #[derive(Clone, Default)]
 pub struct Status {
     pub is_running: bool,
@@ -63,18 +63,19 @@ struct Log {
 #[derive(Default)]
 pub struct Writes {
     log: Mutex<Log>,
-    /// By table. They fire when a transaction that has written it ends.
+    /// The wake-up channels by table. A channel fires when a transaction that has written the table ends.
     pub wakeups: Wakeups,
 }
 
 impl Writes {
-    /// The number of the next transaction that ends.
+    /// Returns the number that the next transaction will get when it ends.
     pub fn next(&self) -> u64 {
         let log = locked(&self.log);
         log.first + log.ended.len() as u64
     }
 
-    /// The keys of open transactions, and of those from this number on.
+    /// Returns the keys of `table` that were written by open transactions, or by ended transactions numbered `number` or
+    /// higher. `None` means that any key may have been written.
     pub fn since(&self, number: u64, table: CollectionId) -> Keys {
         let log = locked(&self.log);
         let ended = log
@@ -95,7 +96,7 @@ impl Writes {
     }
 }
 
-/// The entry of an open transaction. Dropping it says that the transaction has ended.
+/// A guard that tracks the written keys of an open transaction. Dropping it marks the transaction as ended.
 pub struct Writing {
     node: Arc<Node>,
     id: u64,
@@ -153,23 +154,24 @@ impl Drop for Writing {
     }
 }
 
-/// What a replica has of one subscription, and how that was read.
+/// The server's record of the data that a replica holds for one subscription, and of how that data was read.
 pub struct Copied {
     pub sent: Sent,
     pub table: Arc<Collection>,
     pub who: Arc<Authority>,
     pub catalog_version: u64,
-    /// Its rows can change without a write to the table.
+    /// Whether the subscription's rows can change without a write to the table, so that it must be polled.
     pub is_polled: bool,
-    /// When it was last read whole, and how long that took; nanoseconds of the monotone clock.
+    /// The time when the subscription was last read in full, in nanoseconds of the monotonic clock. `cost_ns` is the
+    /// duration of that read.
     pub read_ns: u64,
     pub cost_ns: u64,
 }
 
-/// The state after a reply to a pull.
+/// The state of a replica that the server remembers after replying to a pull.
 #[derive(Default)]
 pub struct Position {
-    /// [`Writes::next`] before its snapshot.
+    /// The value of [`Writes::next`] just before the pull took its snapshot.
     pub writes: u64,
     pub copies: Vec<Copied>,
 }
@@ -184,7 +186,8 @@ impl Position {
     }
 }
 
-/// When it was stored, in microseconds since 1970, and a hash of its request with a random part.
+/// Identifies a stored pull position. It has the time of storing in microseconds since 1970, and a hash of the request with
+/// a random part.
 pub type PositionName = (u64, u128);
 
 #[derive(Default)]
@@ -206,7 +209,7 @@ impl Positions {
         Some(position)
     }
 
-    /// Forgets the oldest others beyond `bytes_max`.
+    /// Stores a pull position, and evicts the oldest other positions to stay within `bytes_max`.
     pub fn put(&self, name: PositionName, position: Position, bytes_max: usize) {
         let mut stored = locked(&self.0);
         while stored.bytes + position.bytes() > bytes_max

@@ -15,7 +15,8 @@ impl Default for Wakeups {
 }
 
 impl Wakeups {
-    /// The result changes after each later commit that publishes to the topic, and sometimes for another topic.
+    /// Returns a receiver that is notified after each later commit that publishes to the topic. It is sometimes notified
+    /// for other topics too.
     pub fn subscribe(&self, topic: CollectionId) -> watch::Receiver<()> {
         self.0[topic.0 as usize % CHANNELS].subscribe()
     }

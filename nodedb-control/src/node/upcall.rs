@@ -6,7 +6,7 @@ use nodedb_bridge::upcall::Upcall;
 
 use super::Worker;
 
-/// Takes note of one upcall.
+/// Handles one message from a core (an upcall), such as a full disk or an invalid index.
 pub fn answer(worker: &Worker, upcall: Upcall) {
     match upcall {
         Upcall::DiskFull { is_full, .. } => note_space(worker, is_full),

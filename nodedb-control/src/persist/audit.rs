@@ -141,7 +141,7 @@ async fn read_last(worker: &Worker) -> Result<Last> {
     }
 }
 
-/// Seals the rows of all commits so far. A caller that goes away does not stop it.
+/// Seals the audit log rows of all commits so far. The work continues even if the caller is dropped.
 pub async fn seal(worker: &Rc<Worker>) -> Result<()> {
     let own = worker.clone();
     let task = async move { seal_all(&own).await };
@@ -296,7 +296,7 @@ async fn content(
     Ok(rows)
 }
 
-/// Seals in the background, soon. Calls in the meantime are for the same task.
+/// Schedules a background task that seals the audit log shortly. Further calls until then share that task.
 pub fn seal_soon(worker: &Rc<Worker>) {
     if worker.node.audit.is_due.swap(true, Ordering::SeqCst) {
         return;
@@ -333,7 +333,8 @@ pub async fn close(worker: &Worker) {
     }
 }
 
-/// Computes all hashes again. Gives the last row that is right, and what is wrong with the one behind it.
+/// Verifies the audit log by recomputing all hashes. Returns the last valid row, and the problem with the row after it, if
+/// any.
 pub async fn check(worker: &Worker) -> Result<(Last, Option<String>)> {
     let newest_number = async || Result::Ok(newest(worker).await?.map_or(0, |(number, _)| number));
     let (layout, mut last) = (layout(worker), Last::NONE);

@@ -31,7 +31,7 @@ use crate::catalog::{database, namespace, role, serial, stream, system, trigger}
 use crate::node::Worker;
 use crate::{runtime, shutdown};
 
-/// Reads the catalog, drops what has no row in it, and publishes it.
+/// Loads and publishes the catalog at startup. It also drops objects on the cores that have no catalog row.
 pub async fn boot(worker: &Rc<Worker>) -> Result<()> {
     let reports = reports(worker).await?;
     make_system_collections(worker, &reports).await?;
@@ -84,8 +84,8 @@ async fn make_system_collections(worker: &Worker, reports: &[CoreReport]) -> Res
     Ok(())
 }
 
-/// The catalog of each database of a scope as its rows say. If the roles or the list of databases were read, the result
-/// has at least one catalog.
+/// Reads the catalog of each database in `scope` from the system tables. If the roles or the list of databases were read,
+/// the result has at least one catalog.
 pub(super) async fn read(worker: &Worker, scope: &Scope) -> Result<Vec<Snapshot>> {
     let (published, mut shared) = (worker.node.catalogs.shared(), Snapshot::default());
     if scope.has_shared() {
@@ -277,7 +277,8 @@ fn upgrade_definitions(table: &mut Collection) {
     }
 }
 
-/// Deletes a row that is left; a full disk leaves it to a later start. A follower only passes over it.
+/// Deletes an orphaned row of a system collection. If the disk is full, the row stays until a later startup. On a follower
+/// it does nothing.
 pub(crate) async fn forget(worker: &Worker, collection: CollectionId, id: &Value) -> Result<()> {
     if worker.node.is_following() {
         return Ok(());
@@ -427,12 +428,12 @@ async fn reconcile_names(worker: &Worker, catalogs: &[Snapshot]) -> Result<()> {
     Ok(())
 }
 
-/// The next id of a kind, durable before it is used, so that no id names two objects in turn.
+/// Allocates the next id of a kind. The counter is durable before the id is used, so no id is ever given to two objects.
 pub(crate) async fn next_id(worker: &Rc<Worker>, kind: &'static str, first: u32) -> Result<u32> {
     next_ids(worker, kind, first, 1).await
 }
 
-/// The same for several ids; gives the last of them.
+/// Durably allocates `count` consecutive ids of a kind, and returns the last of them.
 pub(crate) async fn next_ids(
     worker: &Rc<Worker>,
     kind: &'static str,

@@ -24,9 +24,9 @@ use crate::node::Worker;
 pub struct Row {
     pub position: Position,
     pub is_paused: bool,
-    /// The number of its last dead letter.
+    /// The number assigned to the consumer's most recent dead letter.
     pub last_letter: u32,
-    /// The dead letters that it has.
+    /// The count of dead letters that the consumer currently has.
     pub letters: u32,
 }
 
@@ -78,20 +78,21 @@ impl Row {
 /// A change of a consumer's row.
 #[derive(Debug)]
 pub enum Edit {
-    /// Changes nothing if the consumer is paused or has another position than `from`. `letters`: new dead letters.
+    /// Moves the position from `from` to `to`, and counts `letters` new dead letters. It changes nothing if the consumer is
+    /// paused or is not at `from`.
     Advance {
         from: Position,
         to: Position,
         letters: u32,
     },
     MoveTo(Position),
-    /// Gives one of the position's offsets at least this value, and locks the row.
+    /// Raises the position's offset with the index `offset` to at least `to`, and locks the row.
     Raise {
         offset: usize,
         to: i64,
     },
     Pause(bool),
-    /// So many dead letters are deleted.
+    /// Subtracts this many deleted dead letters from the consumer's count.
     Forget(u32),
 }
 
@@ -135,14 +136,14 @@ impl RowRewrite for Edit {
     }
 }
 
-/// Reads a consumer's row, and shows it in the consumer's status. `None` if it was dropped.
+/// Reads a consumer's stored row, and updates its in-memory status from it. `None` if the consumer was dropped.
 pub async fn load(worker: &Worker, id: CollectionId) -> Result<Option<Row>> {
     let values = store::get(worker, CONSUMERS, &key(id)).await?;
     let row = values.as_deref().map(Row::read).transpose()?;
     Ok(row.inspect(|row| show(worker, id, row)))
 }
 
-/// The same for all consumers, at a start.
+/// Reads the stored rows of all consumers at startup, and updates their in-memory status.
 pub(super) async fn load_all(worker: &Worker) -> Result<()> {
     for (id, row) in read_all(worker).await? {
         show(worker, id, &row);
@@ -172,7 +173,7 @@ fn show(worker: &Worker, id: CollectionId, row: &Row) {
     });
 }
 
-/// The consumer's id times 2^32 plus the letter's number.
+/// Returns the key of a dead letter's row: the consumer's id times 2^32 plus the letter's number.
 pub fn letter_key(consumer: CollectionId, number: u32) -> Value {
     Value::Int8((i64::from(consumer.0) << 32) | i64::from(number))
 }

@@ -12,8 +12,8 @@ use super::sequence;
 use crate::catalog::pending::Leftover;
 use crate::node::Worker;
 
-/// Applies a step on every core. Each definition of a collection passes here before it is logged, with all its hidden
-/// columns, so this is where its width is checked (N1).
+/// Applies a schema step on every core. Every collection definition passes through here with all its hidden columns before
+/// it is logged, so the column limit is checked here (N1).
 pub(crate) async fn everywhere(worker: &Worker, step: &SchemaStep) -> Result<()> {
     if let SchemaStep::CreateCollection(collection) = step {
         check_width(collection.columns.len())?;
@@ -29,8 +29,8 @@ pub(crate) async fn everywhere(worker: &Worker, step: &SchemaStep) -> Result<()>
 /// Pause before a sweep that found the disk full tries again, nanoseconds.
 const SWEEP_AGAIN_NS: u64 = 1_000_000_000;
 
-/// Removes an object that the catalog no longer names from the cores. The schema change has ended, so failures are not
-/// reported. On a full disk it retries; after other failures the next startup removes the object.
+/// Removes an object from the cores after it has left the catalog. The schema change has ended, so failures are not
+/// reported. On a full disk it retries, and after other failures the next startup removes the object.
 pub async fn sweep(worker: &Rc<Worker>, step: SchemaStep) {
     let full = |swept: Result<()>| swept.is_err_and(|f| f.code() == SqlState::DiskFull);
     // An old definition must not be applied after a newer one. The cores have it in memory even if they could not log it,
@@ -55,7 +55,8 @@ pub async fn sweep(worker: &Rc<Worker>, step: SchemaStep) {
     }));
 }
 
-/// Tells the cores how much of the log the streams of a collection keep; `None`: it has none.
+/// Builds the schema step that tells the cores how much log to retain for a collection's change streams. `None` means that
+/// the collection has no streams.
 pub(crate) fn emit_step(collection: CollectionId, retention_bytes: Option<u64>) -> SchemaStep {
     SchemaStep::SetEmit {
         collection,

@@ -116,8 +116,8 @@ async fn read_catalogs(
     Ok(())
 }
 
-/// Waits until a session may begin a statement. Fails with 57P03 when the follower needs the leader and is cut off, and
-/// after it has become the leader.
+/// Waits until a session on a follower may begin a statement. Fails with 57P03 if the follower needs the leader and cannot
+/// reach it, or if it has become the leader itself.
 pub async fn prepare_read(worker: &Worker, cluster: &Cluster, mode: FollowerReads) -> Result<()> {
     match mode == FollowerReads::Stale && has_catalog(cluster).await {
         true => Ok(()),
@@ -138,13 +138,13 @@ async fn catch_up(worker: &Worker, cluster: &Cluster) -> Result<()> {
     }
 }
 
-/// Whether a follower has the catalog of its clock. Waits while that is being read.
+/// Whether a follower has loaded the catalog that matches its commit clock. It waits while the catalog is being read.
 pub async fn has_catalog(cluster: &Cluster) -> bool {
     cluster.catalog_read_at.lock().await.is_some()
 }
 
-/// Waits a while for the successor of this version of the catalog. The cores apply a schema change before it is closed,
-/// and refuse older plans from then on.
+/// Waits a limited time for a catalog newer than `version` on a follower. The cores apply a schema change before the closed
+/// timestamp covers it, and refuse older plans from then on.
 pub async fn later_catalog(worker: &Worker, version: u64) {
     let (catalog, runtime) = (&worker.catalog, &*worker.runtime);
     let changed = catalog.changed();
@@ -153,7 +153,7 @@ pub async fn later_catalog(worker: &Worker, version: u64) {
     }
 }
 
-/// Moves the clock for as long as the node follows.
+/// Keeps advancing the commit clock to the closed timestamp for as long as the node is a follower.
 pub async fn follow(worker: Rc<Worker>) {
     let Some(cluster) = worker.node.cluster() else {
         return;
@@ -200,7 +200,7 @@ async fn hold_log(worker: &Worker, cluster: &Cluster, samples: &mut LogSamples) 
     samples.hold_log(node, newest, saved);
 }
 
-/// Ends all reads of a follower that is about to lead. Its clock may then move freely.
+/// Terminates all sessions of a follower that is about to become the leader. Its commit clock may then advance freely.
 pub async fn stop_following(worker: &Worker, cluster: &Cluster) {
     cluster.advance(Role::Promoting);
     let _idle = cluster.catalog_read_at.lock().await;

@@ -16,10 +16,10 @@ use nodedb_types::{CollectionId, DataType, Result, ShardId, Value};
 use crate::catalog::system;
 use crate::node::Worker;
 
-/// Small rows that fit one request.
+/// The number of small rows that fit into one request to a core.
 pub const ROWS_AT_A_TIME: usize = 1024;
 
-/// All of them, in the order of their numbers.
+/// Reads all numbered rows of the object `of` from a system collection, in the order of their numbers.
 pub async fn rows(
     worker: &Worker,
     statement: &Arc<Statement>,
@@ -36,7 +36,7 @@ pub async fn rows(
     .await
 }
 
-/// Only their keys.
+/// Reads the keys of all numbered rows of the object `of` from a system collection.
 pub async fn keys(
     worker: &Worker,
     statement: &Arc<Statement>,
@@ -53,7 +53,7 @@ pub async fn keys(
     Ok(rows.into_iter().flatten().collect())
 }
 
-/// The one with the highest number.
+/// Reads the highest-numbered row of the object `of` from a system collection, if there is one.
 pub async fn last(
     worker: &Worker,
     statement: &Arc<Statement>,
@@ -103,7 +103,7 @@ async fn read(
     values(&worker.dispatcher.batches(reader).await?, types)
 }
 
-/// The first columns of all rows.
+/// Converts record batches to rows of values. It reads only the leading columns, one for each of `types`.
 pub fn values(batches: &[RecordBatch], types: &[DataType]) -> Result<Vec<Vec<Value>>> {
     let rows = batches
         .iter()

@@ -18,7 +18,7 @@ pub(crate) fn row(database: u64, id: CollectionId) -> Vec<Value> {
     vec![Value::Text(name), Value::Int8(1)]
 }
 
-/// Releases what was resumed before this start, and logs if jobs are still held.
+/// Releases the held jobs that were resumed before this startup, and logs a message if jobs are still held.
 pub(super) async fn load(worker: &Worker) -> Result<()> {
     let held = &worker.node.sessions.consumers.held;
     let Some(prefix) = held.database().map(prefix) else {
@@ -39,7 +39,7 @@ pub(super) async fn load(worker: &Worker) -> Result<()> {
     Ok(())
 }
 
-/// Releases one consumer durably.
+/// Durably releases one consumer that was held back after a restore.
 pub(crate) async fn resume(worker: &Worker, id: CollectionId) -> Result<()> {
     let held = &worker.node.sessions.consumers.held;
     if let Some(database) = held.database() {

@@ -26,14 +26,15 @@ pub(super) const OF_DATABASES: [CollectionId; 8] = [
     system::NAMESPACES,
 ];
 
-/// The part of the catalog that is read.
+/// The part of the catalog to read: all of it, or only the databases that have changed.
 pub(super) enum Scope {
     All,
     Changed {
         /// Whether a role or the list of databases has changed.
         shared: bool,
         databases: BTreeSet<DatabaseId>,
-        /// The keys of all rows of these databases, and of the list of databases if `shared` is set.
+        /// For each system collection, the keys of all rows of the changed `databases`. If `shared` is set, the keys for
+        /// the list of databases are included.
         keys: BTreeMap<CollectionId, Vec<Value>>,
     },
 }
@@ -50,12 +51,13 @@ impl Scope {
         }
     }
 
-    /// The rows within the scope of one of [`OF_DATABASES`].
+    /// Reads the rows of a system collection that are within this scope. `id` must be one of [`OF_DATABASES`].
     pub async fn scan(&self, worker: &Worker, id: CollectionId) -> Result<Vec<Vec<Value>>> {
         store::read(worker, id, self.condition(worker, id)?, usize::MAX, None).await
     }
 
-    /// The rows within the scope, each with the timestamp of its commit as one more value at its end.
+    /// Reads the rows of a system collection that are within this scope, and appends each row's commit timestamp as an
+    /// extra value.
     pub async fn scan_with_commits(
         &self,
         worker: &Worker,
@@ -98,8 +100,8 @@ fn is_database(id: CollectionId, key: i64) -> bool {
     id == system::NAMESPACES && key as u32 == NamespaceId::DATABASE.0
 }
 
-/// Brings `rows` up to date, and gives the scope of what differs. It looks only at the system collections for which
-/// `has_changed` holds. After a failure `rows` must be discarded.
+/// Brings `rows` up to date, and returns the scope that covers the changed rows. It reads only the system collections for
+/// which `has_changed` returns true. After a failure, `rows` must be discarded.
 pub(super) async fn of_changes(
     worker: &Worker,
     rows: &mut CatalogRows,

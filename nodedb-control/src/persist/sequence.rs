@@ -17,8 +17,8 @@ use crate::catalog::system;
 use crate::node::Worker;
 use crate::{runtime, shutdown};
 
-/// Every sequence of a scope with its values. Rows that nothing names any more are left
-/// from a change that was cut short; they are deleted.
+/// Reads every sequence in `scope` with its value state. It deletes orphaned rows that an interrupted schema change has
+/// left.
 pub(super) async fn read(
     worker: &Worker,
     scope: &Scope,
@@ -64,7 +64,8 @@ async fn positions(worker: &Worker) -> Result<BTreeMap<u32, Position>> {
     read.collect()
 }
 
-/// Moves a follower's sequences to the leader's reservations. These are not behind any value that was given out.
+/// Advances a follower's sequences to the positions that the leader has reserved. A reserved position is never behind a
+/// value that was handed out.
 pub(super) async fn follow(worker: &Worker) -> Result<()> {
     let positions = positions(worker).await?;
     let catalogs = worker.node.catalogs.snapshots();
@@ -76,7 +77,8 @@ pub(super) async fn follow(worker: &Worker) -> Result<()> {
     Ok(())
 }
 
-/// Whether the calls up to `call` are reserved. Starts a renewal in the background when one is due.
+/// Whether the sequence's values are durably reserved up to the call with the number `call`. It renews the reservation in
+/// the background when that is due.
 pub(crate) fn is_covered(worker: &Rc<Worker>, sequence: &NodeSequence, call: u64) -> bool {
     let (is_covered, must_renew) = sequence.values.coverage(call);
     if must_renew {
@@ -90,7 +92,7 @@ pub(crate) fn is_covered(worker: &Rc<Worker>, sequence: &NodeSequence, call: u64
     is_covered
 }
 
-/// Waits until the calls up to `call` are reserved.
+/// Waits until the sequence's values are durably reserved up to the call with the number `call`.
 pub(crate) async fn cover(worker: &Rc<Worker>, sequence: NodeSequence, call: u64) -> Result<()> {
     let own = worker.clone();
     // In its own task: the caller may be dropped, and the core writes the row anyway.
@@ -131,7 +133,7 @@ pub(super) async fn delete(worker: &Worker, values: &Values) {
     }
 }
 
-/// Writes where each sequence stands. The node stops, and its sessions have ended.
+/// Stores the current position of each sequence at shutdown, after all sessions have ended.
 pub async fn close(worker: &Worker) {
     let catalogs = worker.node.catalogs.snapshots();
     let (mut held, mut rows) = (Vec::new(), Vec::new());

@@ -43,23 +43,23 @@ impl RowRewrite for Replace {
     }
 }
 
-/// New contents of the row with the same key, if there is one.
+/// Builds a write that replaces the row with the same key as `values`, if that row exists.
 pub fn row_replace(collection: CollectionId, values: &[Value]) -> Result<RowWrite> {
     let row = encode(collection, values)?;
     named(&values[0], RowAction::Rewrite(Arc::new(Replace(row))))
 }
 
-/// Does with the row of this key, if there is one, what `rewrite` says.
+/// Builds a write that applies `rewrite` to the row with this key, if that row exists.
 pub fn row_rewrite(key: &Value, rewrite: Arc<dyn RowRewrite>) -> Result<RowWrite> {
     named(key, RowAction::Rewrite(rewrite))
 }
 
-/// Holds the row with this key for the transaction.
+/// Builds a write that only locks the row with this key for the transaction.
 pub fn row_touch(key: &Value) -> Result<RowWrite> {
     named(key, RowAction::Rewrite(Arc::new(Touch)))
 }
 
-/// A change of one row of a system collection.
+/// Builds a write that inserts a row into a system collection. The write fails if the key exists.
 pub fn row_write(collection: CollectionId, values: &[Value]) -> Result<RowWrite> {
     let row = encode(collection, values)?;
     let on_conflict = OnConflict::Fail;
@@ -67,19 +67,19 @@ pub fn row_write(collection: CollectionId, values: &[Value]) -> Result<RowWrite>
     named(&values[0], action)
 }
 
-/// Inserts a row, or replaces the one with its key.
+/// Builds a write that inserts a row, or replaces the row with the same key.
 pub fn row_put(collection: CollectionId, values: &[Value]) -> Result<RowWrite> {
     let row = encode(collection, values)?;
     named(&values[0], RowAction::Put { row })
 }
 
-/// Takes out the row with these key bytes.
+/// Builds a write that deletes the row with this encoded key on `shard`.
 pub fn deletion(shard: ShardId, key: Box<[u8]>) -> RowWrite {
     let action = RowAction::Rewrite(Arc::new(Delete));
     RowWrite { shard, key, action }
 }
 
-/// Takes out the row with this key.
+/// Builds a write that deletes the row with this key.
 pub fn row_delete(key: &Value) -> Result<RowWrite> {
     named(key, RowAction::Rewrite(Arc::new(Delete)))
 }
@@ -109,7 +109,7 @@ pub async fn put(worker: &Worker, collection: CollectionId, values: Vec<Value>) 
 /// Rows that are written at a time: they fit one frame of the log.
 const ROWS_AT_A_TIME: usize = 1024;
 
-/// The same for many small rows.
+/// Inserts or replaces many small rows of a system collection. They are durable when it returns.
 pub async fn put_all(worker: &Worker, collection: CollectionId, rows: &[Vec<Value>]) -> Result<()> {
     for rows in rows.chunks(ROWS_AT_A_TIME) {
         let put = |values: &Vec<Value>| row_put(collection, values);
@@ -128,7 +128,7 @@ pub async fn delete(worker: &Worker, collection: CollectionId, key: &Value) -> R
     write(worker, collection, vec![row_delete(key)?]).await
 }
 
-/// Changes rows; durable when it returns.
+/// Applies row writes to a system collection. They are durable when it returns.
 pub async fn write(worker: &Worker, collection: CollectionId, rows: Vec<RowWrite>) -> Result<()> {
     write_to(worker, ShardId::CATALOG, collection, rows).await
 }
@@ -152,14 +152,14 @@ pub async fn write_to(
     Ok(())
 }
 
-/// Every row, as of now.
+/// Reads all rows of a system collection at a new snapshot.
 pub async fn scan(worker: &Worker, id: CollectionId) -> Result<Vec<Vec<Value>>> {
     let width = system::collection(id).columns.len();
     read(worker, id, None, width, None).await
 }
 
-/// The first `width` columns of rows for which a condition holds. Each has the timestamp of the commit that wrote it as one
-/// more value at its end.
+/// Reads the first `width` columns of the rows that satisfy `condition`, and appends each row's commit timestamp as an
+/// extra value.
 pub async fn read_with_commits(
     worker: &Worker,
     id: CollectionId,
@@ -171,7 +171,7 @@ pub async fn read_with_commits(
     read_columns(worker, id, condition, &columns, None).await
 }
 
-/// The condition for the rows with these keys.
+/// Builds a predicate that selects the rows with these keys.
 pub fn with_keys(worker: &Worker, keys: &[Value]) -> Result<Source> {
     let keys = keys.iter();
     let keys = keys.map(|key| Ok((ShardId::CATALOG, key::of(key)?.into())));
@@ -179,7 +179,7 @@ pub fn with_keys(worker: &Worker, keys: &[Value]) -> Result<Source> {
     Ok(Source::KeyList(Arc::new(keys)))
 }
 
-/// The row with this key, as of now.
+/// Reads the row with this key from a system collection, at a new snapshot.
 pub async fn get(worker: &Worker, id: CollectionId, key: &Value) -> Result<Option<Vec<Value>>> {
     let keys = with_keys(worker, std::slice::from_ref(key))?;
     let rows = read(worker, id, Some(keys), usize::MAX, None).await?;
@@ -199,7 +199,7 @@ pub async fn get_in(
     Ok(rows.into_iter().next())
 }
 
-/// The first `width` columns of rows for which a condition holds, as of now.
+/// Reads the first `width` columns of the rows that satisfy `condition` from a system collection, at a new snapshot.
 pub async fn read(
     worker: &Worker,
     id: CollectionId,

@@ -12,7 +12,7 @@ use crate::catalog::stream_history::{Entry, read_table};
 use crate::catalog::system::{self, STREAM_HISTORY};
 use crate::node::Worker;
 
-/// Adds the histories to the catalog at a start. Rows of dropped streams are deleted.
+/// Loads the histories of change streams into the catalogs at startup. It deletes the rows of dropped streams.
 pub(super) async fn load(worker: &Worker, scope: &Scope, catalogs: &mut [Snapshot]) -> Result<()> {
     let corrupt = || system::corrupt("sys.stream_history");
     let streams_of = |catalog: &Snapshot| -> Vec<StreamId> {

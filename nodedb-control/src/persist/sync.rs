@@ -21,7 +21,7 @@ use crate::catalog::sync::{COLUMNS, shard_of};
 use crate::catalog::system::{self, SYNC};
 use crate::node::Worker;
 
-/// Rows of one [`page`].
+/// The maximum number of rows that one call of [`page`] returns.
 pub const PAGE_ROWS: usize = 256;
 
 fn types() -> [DataType; 4] {
@@ -38,9 +38,10 @@ pub struct Entry {
     pub key: Vec<u8>,
     pub time_us: u64,
     pub expires: bool,
-    /// Empty if it was not read.
+    /// The entry's JSON data. It is empty if the entry was read without its data.
     pub data: Vec<u8>,
-    /// When it was read: the commit timestamp of its transaction.
+    /// The commit timestamp of the transaction that wrote the entry. It is set only in entries that were read from the
+    /// table.
     pub commit: u64,
 }
 
@@ -120,7 +121,7 @@ impl Entry {
         self.write(|row| RowAction::Put { row })
     }
 
-    /// Deletes it, unless it has been written since it was read.
+    /// Builds a write that deletes this entry, unless it has been written again since it was read.
     pub fn expire(self) -> Result<RowWrite> {
         store::row_rewrite(
             &Value::Bytea(self.key),
@@ -149,7 +150,7 @@ pub fn delete(key: Vec<u8>) -> Result<RowWrite> {
     store::row_delete(&Value::Bytea(key))
 }
 
-/// Gives a write of `sys.sync` the shard of its key.
+/// Routes a write to `sys.sync` by setting its shard from its key.
 pub fn place(worker: &Worker, row: &mut RowWrite) -> Result<()> {
     let config = &worker.node.config;
     let (Value::Bytea(key), _) = key::decode(&row.key, &DataType::Bytea)? else {

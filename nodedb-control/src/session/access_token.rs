@@ -22,7 +22,7 @@ use crate::ddl::change::Outcome;
 use crate::ddl::statement::role_name;
 use crate::node::cancel::Deadline;
 
-/// The tag of the statement whose rows nobody may keep but the client.
+/// The command tag of `CREATE TOKEN`. Only the client may keep a result with this tag, because it contains the token.
 pub const CREATED: Tag = Tag::Plain("CREATE TOKEN");
 
 /// The columns that a statement about tokens gives.

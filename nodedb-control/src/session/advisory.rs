@@ -16,8 +16,8 @@ use crate::transaction::sequence_calls::Calls;
 use crate::write;
 
 impl Session {
-    /// Runs a statement that takes advisory locks. When another session is in the way it ends, waits, and
-    /// runs again. So all rows are there before the first is sent.
+    /// Runs a statement that takes advisory locks. If another session holds a lock, the statement aborts, waits for the
+    /// lock and runs again. So all rows are buffered before the first is sent.
     pub(super) async fn run_locking(
         &self,
         mut context: StatementContext,

@@ -35,8 +35,8 @@ pub fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {
     }
 }
 
-/// A failure as a role may see it: without the values of rows if policies hide some rows from it, or if it may not read
-/// the whole table.
+/// Removes row values from a failure if the role may not see them: if row policies hide some rows from it, or if it may not
+/// read the whole table.
 pub(super) fn redacted(catalog: &Snapshot, role: RoleId, failure: Failure) -> Failure {
     let (Some(table), Some(_)) = (&failure.object().table, failure.detail()) else {
         return failure;
@@ -61,17 +61,18 @@ const NOBODY: RoleId = RoleId(u32::MAX);
 pub(super) struct Login {
     pub id: RoleId,
     pub name: Arc<str>,
-    /// The node has opened the session for its own maintenance.
+    /// Whether the node has opened the session for its own maintenance.
     pub is_of_node: bool,
-    /// The tables that the statements of such a session may name, see [`Session::of_owner`].
+    /// The tables that statements may name in one of the node's maintenance sessions. See [`Session::of_owner`].
     pub tables: Vec<Arc<Collection>>,
-    /// It has asked for `follower_reads`. Also on the leader it then does nothing that a follower cannot do.
+    /// Whether the session has asked for `follower_reads`. It is then limited to what a follower can do, even on the
+    /// leader.
     pub is_read_only: bool,
     /// See [`Session::confine`].
     pub is_confined: bool,
-    /// A native client has said that it does not share the session.
+    /// Whether a native client has declared that it does not share the session.
     pub is_exclusive: bool,
-    /// The async triggers that have led to its writes.
+    /// The length of the chain of async triggers that has led to this session's writes.
     pub event_depth: u8,
 }
 
@@ -89,7 +90,7 @@ impl Session {
         }
     }
 
-    /// The rights with which statements call sequences; `None`: they may call every one.
+    /// Returns the privileges with which statements call sequences. `None` means that they may call any sequence.
     pub(super) fn sequence_rights(&self) -> Option<Arc<Authority>> {
         match self.login.is_of_node {
             true => Some(Arc::new(Authority::new(NOBODY, []))),
@@ -97,15 +98,15 @@ impl Session {
         }
     }
 
-    /// With whose rights the next statement runs.
+    /// Returns the authority with which the session's next statement runs.
     pub(crate) fn who(&self) -> Arc<Authority> {
         let mut who = self.catalog().authority(self.info.role);
         who.unrestricted_tables = self.unrestricted_tables();
         Arc::new(who)
     }
 
-    /// The rows of a collection that the role sees; `None`: all of them. `follows`: the test is used
-    /// beyond this statement, so `now()` advances in it.
+    /// Returns the row policy filter that selects the rows of a collection which the role may see, or `None` if it sees
+    /// all. Set `follows` if the filter outlives this statement, so that `now()` advances in it.
     pub(super) fn rows_seen(
         &self,
         of: &Arc<Collection>,
@@ -126,7 +127,7 @@ impl Session {
         nodedb_query::rows_seen(of, &context, self.environment(), time)
     }
 
-    /// The filter of a change stream as a test of rows.
+    /// Compiles the filter condition of a change stream into a row predicate.
     pub(super) fn stream_filter(
         &self,
         of: &Arc<Collection>,
@@ -140,7 +141,7 @@ impl Session {
         nodedb_query::stream_filter(of, condition, &context, self.environment())
     }
 
-    /// Takes over the role that the settings name.
+    /// Switches the session to the role that its settings name.
     pub(super) fn take_role(&mut self) {
         let catalog = self.worker.catalog.load();
         if *self.login.name != *self.settings.session_user() {
@@ -207,7 +208,7 @@ impl Session {
         }
     }
 
-    /// Fails where the client has begun with a role that it may not take.
+    /// Fails if the client has started the session with a role that it may not use.
     pub(super) fn check_role(&self) -> Result<()> {
         self.may_become(self.settings.session_user())?;
         match self.settings.role() {
@@ -235,7 +236,7 @@ impl Session {
         self.settings.reset(name)
     }
 
-    /// Gives a setting a value. The role can only be one that the login's role belongs to.
+    /// Sets a session setting. The setting `role` accepts only roles that the login role is a member of.
     pub(super) fn set_setting(&mut self, name: &str, value: &str) -> Result<()> {
         self.may_change(name)?;
         if name.eq_ignore_ascii_case("role") && value != "none" {
@@ -249,7 +250,8 @@ impl Session {
         self.settings.set(name, value)
     }
 
-    /// Fails with 42501 for what concerns others than the session's role.
+    /// Fails with 42501 if the role may not run a utility statement. Some need a superuser, and others need the owner of
+    /// the tables concerned.
     pub(super) fn may_run(&self, parsed: &Parsed) -> Result<()> {
         let who = self.who();
         if who.is_superuser {

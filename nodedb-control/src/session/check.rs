@@ -167,7 +167,7 @@ impl Session {
         Ok(batches)
     }
 
-    /// Fails with 0A000 in a session on a follower. `what`: the command.
+    /// Fails with 0A000 if this node is a follower. `what` names the command in the message.
     pub(super) fn check_leading(&self, what: &str) -> Result<()> {
         match self.worker.node.is_following() {
             true => Err(Failure::unsupported(format!("{what} on a follower"))
@@ -176,7 +176,7 @@ impl Session {
         }
     }
 
-    /// Gives a row for each table and shard in which a node differs from the leader.
+    /// Runs `CHECK CLUSTER`. It returns a row for each table and shard in which a node differs from the leader.
     pub(super) async fn check_cluster(&self, deadline: &Deadline) -> Result<Execution> {
         self.check_leading("CHECK CLUSTER")?;
         let cluster = self.worker.node.cluster().ok_or_else(|| {
@@ -205,7 +205,8 @@ impl Session {
         Ok(Execution::ready(columns, Tag::Rows("CHECK"), batches))
     }
 
-    /// Gives the number of rows up to the first one that is wrong, and the hash of the last of them.
+    /// Runs `CHECK AUDIT`. It returns the number of valid audit rows before the first invalid one, and the hash of the last
+    /// valid row.
     pub(super) async fn check_audit(&self, deadline: &Deadline) -> Result<Execution> {
         let checked = async {
             audit::seal(&self.worker).await?;

@@ -35,7 +35,8 @@ pub(super) struct Offloaded {
     pub memory: Option<Charge>,
 }
 
-/// The statement whose tree is bound when `statement` is prepared.
+/// Returns the syntax tree that must be bound to prepare `statement`, such as the query inside an `EXPLAIN`. `None` if
+/// there is nothing to bind.
 pub(super) fn bindable(statement: &Statement) -> Option<&ast::Statement> {
     match statement {
         Statement::Sql(statement) | Statement::Explain { statement, .. } => Some(statement),
@@ -60,8 +61,8 @@ pub(super) fn only_one(mut all: Vec<Parsed>) -> Result<Option<Arc<Parsed>>> {
 }
 
 impl Session {
-    /// Begins a statement's limits: forgets old cancels, starts the clock. In a routine they are those of the client's
-    /// statement.
+    /// Creates the deadline of a new statement: it clears earlier cancel requests and starts the timeout. Inside a routine
+    /// it returns the deadline of the client's statement.
     pub(crate) fn deadline(&self) -> Deadline {
         if let Some(deadline) = self.inner.deadline() {
             return deadline;
@@ -81,13 +82,13 @@ impl Session {
         }
     }
 
-    /// The time that preparing has taken so far does not count for the next statement.
+    /// Resets the time spent on preparing, so that it does not count towards the next statement's timeout.
     pub fn forget_preparing(&self) {
         self.preparing.ns.set(0);
     }
 
-    /// Runs a step of preparing on another thread. Its time counts towards the statement's timeout. What it has
-    /// allocated stays charged as long as the returned charge lives.
+    /// Runs a step of preparing a statement on another thread. Its time counts towards the statement's timeout. The memory
+    /// that it has allocated stays charged until the returned charge is dropped.
     pub async fn prepare_aside<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -104,7 +105,7 @@ impl Session {
         Ok((result, memory))
     }
 
-    /// The statements of a client's text.
+    /// Parses a client's SQL text into its statements.
     pub async fn parse(&self, text: &str) -> Result<Vec<Arc<Parsed>>> {
         self.forget_preparing();
         let all = match budget::attempt(|| parse::parse(text)) {
@@ -153,8 +154,8 @@ impl Session {
         prepared.inspect_err(|f| self.activity().failed(text, f))
     }
 
-    /// Prepares a syntax tree that no text stands for. `shape`: its key in the plan cache, which
-    /// no text can be.
+    /// Prepares a syntax tree that has no SQL text. `shape` is its key in the plan cache, and must differ from every
+    /// possible SQL text.
     pub async fn prepare_tree(
         &self,
         shape: String,
@@ -190,7 +191,7 @@ impl Session {
         }
     }
 
-    /// Prepares a statement without a line in the log when that fails.
+    /// Prepares a statement with the declared parameter types or variables. A failure is not logged.
     pub(super) async fn prepare_declared(
         &self,
         parsed: &Arc<Parsed>,
@@ -214,7 +215,7 @@ impl Session {
         Planner::new(&self.worker, bound, parameters, deadline, sequences)
     }
 
-    /// What the session's statements are bound against.
+    /// Returns the session's view of a catalog snapshot, against which its statements are bound.
     pub(super) fn session_catalog(&self, snapshot: Arc<Snapshot>) -> Arc<SessionCatalog> {
         Arc::new(SessionCatalog {
             snapshot,
@@ -293,13 +294,15 @@ impl<'a> Planner<'a> {
         self.plan_by(environment, Bound::instantiate).await
     }
 
-    /// The same for a statement that runs again.
+    /// Plans the statement for a retry. It first releases the sequence values that the previous attempt has taken, if
+    /// possible.
     pub async fn plan_again(&self, environment: &Environment) -> Result<Plan> {
         self.give_back();
         self.plan(environment).await
     }
 
-    /// The plan of a write of its WITH clause, or of the statement behind these.
+    /// Plans one part of a statement with writes in its `WITH` clause. `at` selects one of these writes, or the main
+    /// statement after them.
     pub async fn plan_part(&self, at: usize, environment: &Environment) -> Result<Plan> {
         let part = move |bound: &Bound, parameters: &[Value], environment: &Environment| {
             bound.instantiate_part(at, parameters, environment)

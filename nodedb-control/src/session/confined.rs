@@ -16,12 +16,12 @@ use crate::node::Node;
 use crate::transaction::sequence_calls::Mode;
 
 impl Session {
-    /// From now on the session can only read. Whatever else fails with 25006.
+    /// Makes the session permanently read-only. Anything other than a read then fails with 25006.
     pub fn confine(&mut self) {
         (self.login.is_read_only, self.login.is_confined) = (true, true);
     }
 
-    /// What the session may do beside reading.
+    /// Returns the session's access mode, which says whether it may write and, if not, why.
     pub(super) fn mode(&self) -> Mode {
         match self.check_writable("nextval()") {
             Ok(()) => Mode::ReadWrite,
@@ -55,7 +55,8 @@ impl Session {
         }
     }
 
-    /// The other sessions, as functions reach them.
+    /// In a confined session, replaces `sessions` with a wrapper through which SQL functions can inspect other sessions but
+    /// not act on them.
     pub(super) fn confine_sessions(&self, sessions: &mut Arc<dyn Sessions>) {
         if self.login.is_confined {
             *sessions = Arc::new(Watched(self.worker.node.clone()));

@@ -225,8 +225,8 @@ impl Session {
         self.begin_rows(table, Vec::new(), options, &"COPY".into(), none)
     }
 
-    /// Begins to write rows whose values the caller has read, as a COPY writes them. `positions`: the columns that
-    /// have values. `text`: what is shown as the statement.
+    /// Begins a bulk write through the `COPY` path, for rows that the caller has already decoded. `positions` lists the
+    /// columns that have values. `text` is shown as the running statement.
     pub fn write_rows(
         &self,
         collection: &Arc<Collection>,
@@ -409,7 +409,7 @@ fn position(collection: &Collection, name: &str) -> Result<usize> {
 }
 
 impl CopyIn {
-    /// Columns that a row has.
+    /// The number of columns in each input row.
     pub fn columns(&self) -> usize {
         self.columns.positions.len()
     }
@@ -419,7 +419,7 @@ impl CopyIn {
         self.columns.options.dialect.is_none()
     }
 
-    /// Takes a piece of the data, cut anywhere.
+    /// Consumes the next chunk of `COPY` input. A chunk may end in the middle of a row.
     pub async fn feed(&mut self, data: &[u8]) -> Result<()> {
         let taken = async {
             // In parts, so that a large row is known to be one before it is decoded.
@@ -450,8 +450,8 @@ impl CopyIn {
         self.send_full().await
     }
 
-    /// Adds a row from the values of its columns, which are taken. `line`: where it comes from. The inner failure is
-    /// about this row alone, which is left out.
+    /// Adds a row, moving its column values out of `values`. `line` is the row's line in the input. An inner error concerns
+    /// only this row, which is skipped.
     pub async fn push(
         &mut self,
         values: &mut [Value],
@@ -469,8 +469,8 @@ impl CopyIn {
         self.maker.takes_cells()
     }
 
-    /// Adds a row from the bytes of all columns of the table ([`RowMaker::make_of_cells`]). False when it does not fit
-    /// the table: [`CopyIn::push`] says why.
+    /// Adds a row from the encoded bytes of all columns of the table ([`RowMaker::make_of_cells`]). Returns false if the
+    /// row does not fit the table. [`CopyIn::push`] then reports the reason.
     pub fn push_cells(&mut self, cells: &[Option<&[u8]>], line: u64) -> Result<bool> {
         let Some(made) = self.maker.make_of_cells(cells) else {
             return Ok(false);
@@ -482,7 +482,8 @@ impl CopyIn {
         self.check_size(0).map(|()| true)
     }
 
-    /// Sends rows on when there are many. To be called now and then between [`CopyIn::push`].
+    /// Sends the buffered rows to the cores if enough have accumulated. Call it periodically between calls of
+    /// [`CopyIn::push`].
     pub async fn flow(&mut self) -> Result<()> {
         self.context.deadline.check()?;
         let sent = self.send_full().await;
@@ -538,7 +539,7 @@ impl CopyIn {
         Ok(())
     }
 
-    /// The data has ended: writes the rows.
+    /// Finishes a `COPY FROM` at the end of its input: writes the remaining rows, and fires the table's triggers.
     pub async fn finish_in(mut self, session: &mut Session) -> Result<Execution> {
         let Some(mut bound) = self.triggering.take() else {
             return self.finish().await;
@@ -560,7 +561,7 @@ impl CopyIn {
         )))
     }
 
-    /// The same for [`Session::write_rows`], which fires no triggers.
+    /// Finishes a bulk write that [`Session::write_rows`] has begun, by writing the remaining rows. It fires no triggers.
     pub async fn finish(mut self) -> Result<Execution> {
         assert!(
             self.triggering.is_none(),
@@ -576,7 +577,7 @@ impl CopyIn {
         Ok(Execution::done(Tag::Changed("COPY", rows)))
     }
 
-    /// Leaves nothing of a COPY that has failed.
+    /// Aborts a failed `COPY` and discards its rows. Returns the failure to report.
     pub async fn give_up(mut self, failure: Failure) -> Failure {
         let failure = match self.load.take() {
             Some(load) => load.give_up(failure).await,

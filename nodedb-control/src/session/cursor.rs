@@ -184,7 +184,7 @@ impl Cursor {
     }
 }
 
-/// Those of a session, and the statements that it has prepared in SQL.
+/// A session's cursors, and the statements that it has prepared with SQL `PREPARE`.
 #[derive(Default)]
 pub(super) struct Named {
     cursors: BTreeMap<String, Cursor>,
@@ -194,7 +194,8 @@ pub(super) struct Named {
 }
 
 impl Named {
-    /// A transaction has ended; `undoes`: nothing of it has happened.
+    /// Closes the cursors that end with the transaction. Cursors `WITH HOLD` stay open, unless this transaction declared
+    /// them and was rolled back (`undoes`).
     pub fn end_transaction(&mut self, undoes: bool) {
         self.cursors.retain(|_, cursor| {
             let is_new = cursor.declared_in.take().is_some();
@@ -202,7 +203,7 @@ impl Named {
         });
     }
 
-    /// Closes the cursors that statements from this number on have declared.
+    /// Closes the cursors that were declared by the command with the number `from` or a later one.
     pub fn undo(&mut self, from: CommandNumber) {
         self.cursors
             .retain(|_, cursor| cursor.declared_in.is_none_or(|at| at < from));
@@ -237,7 +238,7 @@ impl Session {
         columns.ok_or_else(|| no_cursor(name))
     }
 
-    /// The query of a DECLARE as a statement of its own. `text`: of the DECLARE.
+    /// Returns the query of a `DECLARE` as a statement of its own. `text` is the text of the whole `DECLARE`.
     pub(super) fn declared(text: &str, query: &sqlparser::ast::Statement) -> Result<Arc<Parsed>> {
         let query = Statement::Sql(Box::new(query.clone()));
         Ok(Arc::new(Parsed::new(parse::behind(text, "for")?, query)))
@@ -310,7 +311,7 @@ impl Session {
         Ok(())
     }
 
-    /// `text`: what `pg_cursors` shows.
+    /// Runs `DECLARE`, which opens a cursor over `query`. `text` is the statement that `pg_cursors` shows.
     pub(super) async fn declare(
         &mut self,
         (name, text): (String, Arc<str>),

@@ -39,8 +39,8 @@ fn stored_settings(catalog: &Snapshot, role: &Role) -> Vec<(String, String)> {
 }
 
 impl Session {
-    /// A session of a user that is known by now. `secret`: what a cancel request must bring along; empty when there can be none.
-    /// `parameters`: settings that the client asked for.
+    /// Creates a session for an authenticated user. `parameters` are the settings that the client asked for. `secret` is
+    /// the key that a cancel request must present; it is empty if the client cannot send such requests.
     pub fn new<'a>(
         worker: &Rc<Worker>,
         origin: Origin,
@@ -127,7 +127,8 @@ impl Session {
         )
     }
 
-    /// Tells `pg_dump` what it is going to leave out. It calls `set_config` once, when it connects.
+    /// If the client is `pg_dump`, warns it about the objects that its dump will leave out. `pg_dump` triggers this by
+    /// calling `set_config` once, when it connects.
     pub(super) fn warn_of_incomplete_dump(&self) {
         if self
             .settings
@@ -207,7 +208,8 @@ impl Session {
         }
     }
 
-    /// Checks the value that a statement stores for new sessions, and gives it in its canonical form.
+    /// Validates the setting that a statement on a database or role stores for new sessions, and replaces the value by its
+    /// canonical form.
     pub(super) fn check_stored_setting(&self, statement: &mut SchemaStatement) -> Result<()> {
         let (SchemaStatement::Database(DatabaseStatement {
             action: Action::Set(setting),
@@ -247,7 +249,7 @@ impl Session {
         Ok(())
     }
 
-    /// `CREATE DATABASE` or `DROP DATABASE`, as a transaction in that database.
+    /// Runs `CREATE DATABASE` or `DROP DATABASE`, as a transaction in the database that is created or dropped.
     pub(super) async fn create_or_drop_database(
         &self,
         of: DatabaseStatement,

@@ -15,7 +15,8 @@ impl Session {
         Ok(collection.is_some_and(|collection| collection.document().is_some()))
     }
 
-    /// The query that counts the fields. Columns come first, in their order.
+    /// Builds the query for `DESCRIBE` of a document collection, which counts how often each field occurs. The declared
+    /// columns come first, in their order.
     pub(super) fn fields_of(&self, name: &ast::ObjectName) -> Result<ast::Statement> {
         let catalog = self.catalog();
         let collection = catalog.require(&catalog.relation(name)?)?;

@@ -18,21 +18,21 @@ use crate::node::activity::Running;
 use crate::node::cancel::Deadline;
 use crate::transaction::Cursor;
 
-/// What the command tag says.
+/// The command tag that reports a completed statement to the client, such as `SELECT 5`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Tag {
-    /// `SELECT n`, with the rows sent.
+    /// A tag such as `SELECT n`, where n is the number of rows sent.
     Rows(&'static str),
-    /// `INSERT 0 n`, `UPDATE n`, `DELETE n`, `COPY n`: the rows changed.
+    /// A tag with the number of changed rows: `INSERT 0 n`, `UPDATE n`, `DELETE n` or `COPY n`.
     Changed(&'static str, u64),
-    /// `CREATE TABLE` and the like.
+    /// A tag without a row count, such as `CREATE TABLE`.
     Plain(&'static str),
-    /// The text held nothing.
+    /// The query text contained no statement.
     Empty,
 }
 
 impl Tag {
-    /// `sent`: rows that went to the client in this run.
+    /// Returns the text of the command tag. `sent` is the number of rows sent to the client in this run.
     pub fn text(&self, sent: u64) -> String {
         match self {
             Tag::Rows(word) => format!("{word} {sent}"),
@@ -44,12 +44,13 @@ impl Tag {
     }
 }
 
-/// A statement's answer. Dropping it stops the statement and cancels its work on every core.
+/// The result of a running statement: its columns, rows and command tag. Dropping it stops the statement and cancels its
+/// work on every core.
 pub struct Execution {
-    /// `None` when the statement gives no rows.
+    /// The columns of the result. `None` if the statement returns no result set.
     pub columns: Option<Arc<[ResultColumn]>>,
     pub tag: Tag,
-    /// What the client is told besides, such as that something exists already.
+    /// Notices for the client, for example that an object already exists.
     pub notices: Vec<Failure>,
     rows: Rows,
     deadline: Option<Deadline>,
@@ -71,7 +72,7 @@ pub struct Execution {
 struct Measured {
     statistics: Option<Box<Measurement>>,
     span: Option<Span>,
-    /// Those that it has returned so far, or changed.
+    /// The number of rows that the statement has returned so far, or has changed.
     rows: u64,
 }
 
@@ -103,7 +104,7 @@ enum Rows {
 }
 
 impl Execution {
-    /// A statement that is done and gives no rows.
+    /// Creates the result of a finished statement that returns no rows.
     pub fn done(tag: Tag) -> Execution {
         Execution {
             columns: None,
@@ -120,7 +121,7 @@ impl Execution {
         }
     }
 
-    /// At most one row, which is there already, of these columns.
+    /// Creates a result of at most one row, which is already computed and encoded.
     pub fn row(columns: Arc<[ResultColumn]>, tag: Tag, row: Option<Box<[u8]>>) -> Execution {
         Execution {
             columns: Some(columns),
@@ -137,7 +138,7 @@ impl Execution {
         }
     }
 
-    /// Rows that are there already.
+    /// Creates a result from batches of rows that are already computed.
     pub fn ready(columns: Arc<[ResultColumn]>, tag: Tag, batches: Vec<RecordBatch>) -> Execution {
         Execution {
             columns: Some(columns),
@@ -154,7 +155,7 @@ impl Execution {
         }
     }
 
-    /// Rows that come as they are asked for, until `deadline` end it.
+    /// Creates a result whose rows are produced on demand, until `deadline` stops the statement.
     pub fn streaming(
         columns: Arc<[ResultColumn]>,
         tag: Tag,
@@ -219,8 +220,8 @@ impl Execution {
         self
     }
 
-    /// The only row, for those who read encoded rows themselves: `None` when the rows come in
-    /// batches, or when there are no more.
+    /// Takes the single row of the result, for callers that decode rows themselves. Returns `None` if the rows come in
+    /// batches, or if no row is left.
     pub fn take_row(&mut self) -> Option<Box<[u8]>> {
         match std::mem::replace(&mut self.rows, Rows::None) {
             Rows::Row(row) => {
@@ -234,12 +235,13 @@ impl Execution {
         }
     }
 
-    /// False when there is nothing to come but the row of [`Execution::take_row`].
+    /// Whether the result comes as a stream of batches. If false, at most the single row of [`Execution::take_row`] is
+    /// left.
     pub fn has_batches(&self) -> bool {
         matches!(self.rows, Rows::Stream(_))
     }
 
-    /// The next rows; `None` at the end. After a failure there is nothing more.
+    /// Returns the next batch of rows, or `None` at the end. No more rows follow after an error.
     pub async fn next(&mut self) -> Result<Option<RecordBatch>> {
         if let Some(row) = self.take_row() {
             let columns = self.columns.as_deref().unwrap_or_default();
@@ -316,7 +318,7 @@ impl Execution {
         Ok(())
     }
 
-    /// Every row at once, for those who hold them anyway.
+    /// Reads all remaining rows into memory, for callers that need the whole result at once.
     pub async fn collect(&mut self) -> Result<Vec<RecordBatch>> {
         let mut batches = Vec::new();
         while let Some(batch) = self.next().await? {
@@ -338,8 +340,8 @@ fn padded_row_bytes(columns: &[ResultColumn]) -> usize {
     columns.iter().map(length).sum()
 }
 
-/// Charges the padding of one row that a write returns. That is done before the write runs, because its rows are
-/// padded after the commit, when it must not fail any more.
+/// Reserves the memory to pad the `CHAR(n)` values of one row that a write returns. This happens before the write runs,
+/// because the rows are padded after the commit, when the statement must no longer fail.
 pub(super) fn reserve_padding(
     session: &super::Session,
     columns: &[ResultColumn],
@@ -353,7 +355,7 @@ pub(super) fn reserve_padding(
     Ok(Some(charge))
 }
 
-/// Values of `CHAR(n)` are shown with n characters.
+/// Returns the batch with its `CHAR(n)` values padded to n characters.
 pub(super) fn padded(batch: &RecordBatch, columns: &[ResultColumn]) -> Result<RecordBatch> {
     let mut arrays = batch.columns().to_vec();
     for (array, column) in arrays.iter_mut().zip(columns) {

@@ -100,7 +100,7 @@ impl Session {
         Ok(analyzed)
     }
 
-    /// `EXPLAIN ANALYZE` of a statement that calls routines, which need a transaction.
+    /// Runs `EXPLAIN ANALYZE` for a statement that calls routines. It runs in a transaction, because the routines need one.
     pub(super) async fn explain_calling(
         &mut self,
         bound: &Arc<Bound>,
@@ -172,7 +172,7 @@ impl Session {
         formatted(all, options, None)
     }
 
-    /// `EXPLAIN ALTER TABLE`.
+    /// Runs `EXPLAIN ALTER TABLE`.
     pub(super) async fn explain_alter(
         &self,
         altered: &AlterTable,

@@ -37,7 +37,7 @@ const BUSY_NS: u64 = 50_000_000;
 /// A group that finds no events moves its position this often, because the retention of a stream counts all writes.
 const IDLE_MOVE_US: i64 = 10_000_000;
 
-/// One call of a member.
+/// One call by which a member of a consumer group reads a batch.
 pub(super) struct Member<'a> {
     session: &'a Session,
     deadline: &'a Deadline,
@@ -62,7 +62,7 @@ enum Reading {
 }
 
 impl<'a> Member<'a> {
-    /// `reading`: the command under which the calling statement reads.
+    /// Prepares a read from the consumer group `group`. `reading` is the command under which the calling statement reads.
     pub fn new(
         session: &'a Session,
         deadline: &'a Deadline,

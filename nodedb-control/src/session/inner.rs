@@ -24,7 +24,7 @@ use crate::node::cancel::Deadline;
 use crate::node::plans::{Declared, Kind, Prepared};
 use crate::transaction::Command;
 
-/// What a session knows of the routines that are running in it.
+/// A session's state for the routines that are currently running in it.
 #[derive(Default)]
 pub(super) struct Inner {
     /// One for each of them, the outermost first.
@@ -36,13 +36,14 @@ pub(super) struct Inner {
     savepoints: Cell<u64>,
     /// When the outermost statement began, microseconds since 1970.
     statement_us: Cell<i64>,
-    /// They can only read, see `routine::restricted`.
+    /// Whether the running routines may only read. See `routine::restricted`.
     pub is_restricted: Cell<bool>,
-    /// They can leave nothing in the session, see `routine::isolated`.
+    /// Whether the running routines are isolated, so that they can leave no state behind in the session. See
+    /// `routine::isolated`.
     pub is_isolated: Cell<bool>,
     pub notices: Rc<Notices>,
     pub tracing: super::trace::Tracing,
-    /// The row of a schedule's run, until it is committed.
+    /// The row that records the current run of a schedule. It is kept here until it is committed.
     pub claim: RefCell<Option<nodedb_bridge::plan::RowWrite>>,
     pub model_calls: Cell<super::model::Calls>,
 }
@@ -57,7 +58,7 @@ struct RoutineLevel {
     position: Option<Rc<dyn Fn() -> String>>,
 }
 
-/// Counts one running routine until it is dropped.
+/// A guard that counts one routine as running until it is dropped.
 #[must_use]
 pub(super) struct Nested {
     inner: Rc<Inner>,
@@ -85,7 +86,8 @@ impl Inner {
             .map_or(0, |level| level.trigger_depth)
     }
 
-    /// What `statement_timestamp()` is for a statement that begins now: in a routine, that of the outermost statement.
+    /// Returns `statement_timestamp()` for a statement that begins now. Inside a routine, this is the start time of the
+    /// outermost statement.
     pub fn statement_us(&self, now_us: i64) -> i64 {
         if self.levels.borrow().is_empty() {
             self.statement_us.set(now_us);
@@ -93,18 +95,19 @@ impl Inner {
         self.statement_us.get()
     }
 
-    /// When the outermost statement began.
+    /// The start time of the outermost statement, in microseconds since 1970.
     pub fn statement_start_us(&self) -> i64 {
         self.statement_us.get()
     }
 
-    /// The limits of the outermost statement, while a routine runs.
+    /// The deadline and cancel flag of the outermost statement. `None` if no routine is running.
     pub fn deadline(&self) -> Option<Deadline> {
         let levels = self.levels.borrow();
         levels.last().map(|level| level.deadline.clone())
     }
 
-    /// The command of the calling statement, in a function that is not volatile.
+    /// The command under which a non-volatile function reads, which is that of its calling statement. `None` outside of
+    /// such a function.
     pub fn reads_as(&self) -> Option<Command> {
         self.levels.borrow().last()?.reads_as.clone()
     }
@@ -115,26 +118,26 @@ impl Inner {
         Ok(level.account.clone())
     }
 
-    /// Says how the innermost routine tells its position.
+    /// Sets the callback that describes the current position in the innermost routine, for error contexts.
     pub fn set_position(&self, position: Rc<dyn Fn() -> String>) {
         if let Some(level) = self.levels.borrow_mut().last_mut() {
             level.position = Some(position);
         }
     }
 
-    /// The positions of the routines around the innermost one, from the inside.
+    /// Returns the current positions in the routines that enclose the innermost one, from the inside out.
     pub fn outer_positions(&self) -> Vec<String> {
         let levels = self.levels.borrow();
         let outer = levels.iter().rev().skip(1);
         outer.filter_map(|l| Some(l.position.as_ref()?())).collect()
     }
 
-    /// A new name for a savepoint, which no client can write.
+    /// Generates a new savepoint name that no client can write in SQL.
     pub fn savepoint_name(&self) -> String {
         format!("\0{}", self.savepoints.replace(self.savepoints.get() + 1))
     }
 
-    /// Lets the next inner statement, a `CALL` or a `DO`, end the transaction or not.
+    /// Sets whether the next inner statement, a `CALL` or a `DO`, may end the transaction.
     pub fn pass_commit(&self, may_commit: bool) {
         self.passes_commit.set(may_commit);
     }
@@ -145,7 +148,8 @@ fn no_routine() -> Failure {
 }
 
 impl Prepared {
-    /// The parameters of a statement that was bound with variables, from one value for each slot.
+    /// Builds the parameter values of a statement that was bound with a routine's variables. `slots` has one value for each
+    /// variable.
     pub fn arguments(&self, slots: &[Value]) -> Result<Arc<[Value]>> {
         let value = |used: &nodedb_query::VariableUse| match (slots.get(used.slot), used.field) {
             (Some(Value::Record(row)), Some(field)) => row.get(field),
@@ -188,8 +192,8 @@ impl Session {
         Ok(Nested { inner, depth })
     }
 
-    /// Fails with 57014 if the statement is cancelled or late. Otherwise it lets the worker's other tasks run, if the
-    /// routines have had their turn.
+    /// Fails with 57014 if the statement is cancelled or has timed out. Otherwise yields to the worker's other tasks if the
+    /// routines have used up their time slice.
     pub(super) async fn pace(&self, deadline: &Deadline) -> Result<()> {
         deadline.check()?;
         let (runtime, inner) = (&self.worker.runtime, &self.inner);
@@ -208,7 +212,8 @@ impl Session {
         Ok(())
     }
 
-    /// Runs `work` in the session's transaction, or in one of its own. It is told whether it may commit.
+    /// Runs `work` in the session's transaction, or in a new one if there is none. The second argument of `work` says
+    /// whether it may commit.
     pub(super) async fn in_transaction<T>(
         &mut self,
         deadline: &Deadline,
@@ -232,7 +237,7 @@ impl Session {
         }
     }
 
-    /// Prepares a statement of a routine, as a rule from the worker's plan cache.
+    /// Prepares a statement of a routine. The plan usually comes from the worker's plan cache.
     pub(super) async fn prepare_inner(
         &self,
         parsed: &Arc<Parsed>,
@@ -246,7 +251,7 @@ impl Session {
         prepared.map_err(Failure::without_position)
     }
 
-    /// The statements of a text that a routine has computed.
+    /// Parses SQL text that a routine has built at run time into statements.
     pub(super) async fn parse_inner(&self, text: &str) -> Result<Vec<Parsed>> {
         let all = match budget::attempt(|| nodedb_sql::parse::parse(text)) {
             Some(all) => all,

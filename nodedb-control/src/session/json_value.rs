@@ -8,11 +8,11 @@ use serde::Deserialize;
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
-/// Reads a parameter from its JSON text, which is valid and has no space around it. It is not taken as a parsed value,
-/// because that would round long numbers.
+/// Converts the JSON text of a parameter to a value of `data_type`. The text must be valid JSON without surrounding
+/// whitespace. The function takes text, because parsed JSON would have rounded long numbers.
 ///
-/// A string or a number is read as a literal of the type, so a string for `jsonb` is JSON text. An array is a vector, an array
-/// or a document, and an object is a row or a document. Fails with 42804 for any other type.
+/// A string or a number is read as a literal of the type, so a string for `jsonb` is JSON text. A JSON array becomes a
+/// vector, an array or a document, and an object becomes a row or a document. Fails with 42804 for any other type.
 pub fn parameter(json: &str, data_type: &DataType) -> Result<Value> {
     match data_type {
         DataType::Array(element) if json.starts_with('[') => array(json, *element, parameter),
@@ -21,7 +21,8 @@ pub fn parameter(json: &str, data_type: &DataType) -> Result<Value> {
     }
 }
 
-/// The inverse of [`write()`]. It is like [`parameter`], but a string for `json` or `jsonb` is a JSON string.
+/// Converts JSON text to a value of `data_type`; the inverse of [`write()`]. Unlike in [`parameter`], a string for `json`
+/// or `jsonb` stays a JSON string and is not parsed as JSON text.
 pub fn read(json: &str, data_type: &DataType) -> Result<Value> {
     let mismatch = || {
         let message = format!(
@@ -94,7 +95,7 @@ fn array(
     Array::shaped(element, &shape, &items.collect::<Result<Vec<_>>>()?).map(Value::Array)
 }
 
-/// A JSON text without the space around it. Fails with 22P02 if it is malformed.
+/// Validates a JSON text and returns it without surrounding whitespace. Fails with 22P02 if it is malformed.
 pub fn validated(json: &str) -> Result<&str> {
     decode::<&RawValue>(json).map(RawValue::get)
 }
@@ -102,8 +103,8 @@ pub fn validated(json: &str) -> Result<&str> {
 /// How the names begin to which serde_json gives a meaning of its own.
 const RESERVED: &str = "$serde_json::private::";
 
-/// Fails unless a parsed [`Json`] keeps all of a valid JSON text: with 22003 for a number that it would round, and with
-/// 22023 for a member that it would replace.
+/// Checks that parsing a valid JSON text into [`Json`] loses nothing. Fails with 22003 if a number would be rounded, and
+/// with 22023 if a member would be replaced by a duplicate.
 pub fn check_exact(json: &str) -> Result<()> {
     let digits = |number: &str| {
         let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
@@ -157,7 +158,8 @@ pub fn check_exact(json: &str) -> Result<()> {
     Ok(())
 }
 
-/// Appends a value: int8 as a number, JSON embedded, vectors and arrays as arrays, and what JSON lacks as a string.
+/// Appends a value to `out` as JSON. An `int8` becomes a number, JSON is embedded, vectors and arrays become arrays, and
+/// values that JSON has no type for become strings.
 pub fn write(value: &Value, out: &mut String) {
     match value {
         Value::Null => out.push_str("null"),

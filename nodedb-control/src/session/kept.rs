@@ -27,9 +27,9 @@ use crate::node::plans::Prepared;
 
 pub(super) struct Kept {
     account: Arc<MemoryAccount>,
-    /// The share of the session's role in the statements' memory.
+    /// The memory pool for the session's statements: its role's share of the node's statement memory.
     pub statements: Arc<MemoryPool>,
-    /// For the session's queries that can be paused.
+    /// The memory pool for the session's queries that can be paused in a cursor or a portal.
     pub cursors: Arc<MemoryPool>,
     /// Each [`Paused`] query is charged here.
     paused: Arc<MemoryAccount>,
@@ -38,19 +38,20 @@ pub(super) struct Kept {
     pub counted: Counted,
 }
 
-/// Counts one query that a session has paused, until it is dropped.
+/// A guard that counts one paused query against the session's limit until it is dropped.
 pub struct Paused {
     _memory: Charge,
 }
 
-/// A prepared statement as a session keeps it.
+/// A prepared statement that a session keeps, either complete or with its plan evicted.
 #[derive(Clone)]
 pub enum KeptStatement {
     Whole(Rc<Prepared>),
     Evicted(Rc<Evicted>),
 }
 
-/// What it takes to prepare a statement again, and to see that it has the same shape.
+/// A prepared statement whose plan was evicted. It keeps enough to prepare the statement again and to check that its
+/// parameters and columns are unchanged.
 pub struct Evicted {
     text: Arc<str>,
     hints: Vec<Option<DataType>>,
@@ -111,17 +112,17 @@ impl Kept {
 }
 
 impl Session {
-    /// A new memory account in the share of the session's role.
+    /// Creates a memory account that draws from the memory share of the session's role.
     pub(crate) fn account(&self) -> Arc<MemoryAccount> {
         self.worker.node.account_in(&self.kept.statements)
     }
 
-    /// In whose share the session works.
+    /// The claimant whose fair share of resources the session uses.
     pub fn claimant(&self) -> Claimant {
         self.kept.statements.claimant()
     }
 
-    /// For work that goes on beyond the present statement.
+    /// Creates a delegate that computes on the session's behalf, for work that outlives the current statement.
     pub(super) fn delegate(&self) -> Delegate {
         Delegate {
             threads: self.worker.node.offload.get().cloned(),
@@ -129,7 +130,8 @@ impl Session {
         }
     }
 
-    /// Counts one more query that waits for its client. Fails with 54000 when there are too many, or with 53200.
+    /// Registers a query as paused while it waits for its client. Fails with 54000 if the session has too many paused
+    /// queries, and with 53200 if memory is short.
     pub fn pause(&self) -> Result<Paused> {
         if self.kept.paused.used() >= CURSORS_PER_SESSION_MAX * PAUSED_QUERY_BYTES {
             let message =
@@ -141,8 +143,8 @@ impl Session {
         Ok(Paused { _memory })
     }
 
-    /// Keeps a statement that was prepared from `text`, and charges `more` bytes with it. Fails with 53200 when not
-    /// even its text fits.
+    /// Keeps a statement that was prepared from `text`, and charges the session for it plus `more` bytes. Fails with 53200
+    /// if not even the text fits.
     pub fn keep_statement(
         &self,
         text: &str,
@@ -162,7 +164,8 @@ impl Session {
         Ok((KeptStatement::Evicted(Rc::new(evicted)), memory))
     }
 
-    /// The statement, prepared again if it was evicted. Fails with 0A000 when its shape has changed.
+    /// Returns a kept statement, and prepares it again if it was evicted. Fails with 0A000 if its parameters or columns
+    /// have changed.
     pub async fn restore(&self, statement: &KeptStatement) -> Result<Rc<Prepared>> {
         let evicted = match statement {
             KeptStatement::Whole(prepared) => return Ok(prepared.clone()),
@@ -174,7 +177,7 @@ impl Session {
         Ok(again)
     }
 
-    /// Charges the settings before they grow by `more` bytes. Fails with 53200.
+    /// Charges the memory of the session's settings before they grow by `more` bytes. Fails with 53200 if it does not fit.
     pub(super) fn charge_settings(&mut self, more: usize) -> Result<()> {
         // A transaction keeps the values for its rollback, and those that `SET LOCAL` has replaced.
         const COPIES: usize = 3;

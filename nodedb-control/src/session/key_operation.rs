@@ -16,7 +16,7 @@ use crate::transaction::SchemaVersions;
 use crate::write::batch::{Kind, Outcome};
 use crate::write::key_operation;
 
-/// Tables that operations work on, with what the session's role may do there.
+/// The tables that key operations work on, with the privileges of the session's role on them.
 #[derive(Clone)]
 pub struct Tables {
     catalog_version: u64,
@@ -36,7 +36,7 @@ impl Tables {
     }
 }
 
-/// A table as operations expect it.
+/// The definition that key operations expect of a table: its name, columns and primary key.
 pub struct Shape {
     pub name: RelationName,
     pub columns: &'static [(&'static str, DataType)],
@@ -45,7 +45,7 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// The table of its name, if that has its columns and no constraints.
+    /// Looks up the table with this shape's name. Returns it only if it has the expected columns and no constraints.
     pub fn find<'c>(&self, catalog: &'c Snapshot) -> Option<&'c Arc<Collection>> {
         let table = catalog.collection(&self.name);
         table.filter(|table| check(table, self).is_ok())
@@ -53,8 +53,8 @@ impl Shape {
 }
 
 impl Session {
-    /// The tables of these names, or `None` when the first is not there. They are looked up again when the catalog
-    /// has changed. Fails with 42809 when one of them has another definition.
+    /// Looks up the tables that `shapes` describes, or reuses `known` if the catalog has not changed. Returns `None` if the
+    /// first table does not exist. Fails with 42809 if a table has an unexpected definition.
     pub fn tables<const N: usize>(
         &self,
         known: Option<&Tables>,
@@ -120,7 +120,7 @@ impl Session {
         }))
     }
 
-    /// An operation on the rows of one key. `key`: bytes of the key of its row in the first table.
+    /// Assigns a key operation to the shard that owns its rows. `key` is the encoded key of its row in the first table.
     pub fn placed(
         &self,
         tables: &Tables,
@@ -134,8 +134,8 @@ impl Session {
         }
     }
 
-    /// Runs operations in a batch with those of other sessions; writes are not atomic together. Returns `None` if they
-    /// must run separately. `bytes`: the size of their requests.
+    /// Runs key operations in a batch shared with other sessions. Their writes are not atomic as a group. Returns `None` if
+    /// they must run separately. `bytes` is the size of their requests.
     pub async fn run_in_batch(
         &self,
         tables: &Tables,
@@ -177,7 +177,7 @@ impl Session {
         Some(outcomes)
     }
 
-    /// Runs writing operations that need not be atomic together. Returns the result of each.
+    /// Runs key operations that write and need not be atomic as a group. Returns the result of each.
     pub async fn run_operations_apart(
         &self,
         tables: &Tables,
@@ -205,7 +205,7 @@ impl Session {
         found
     }
 
-    /// Runs operations as one statement. `command`: what the log and `pg_stat_activity` show.
+    /// Runs key operations as one statement. `command` is the text that the log and `pg_stat_activity` show.
     pub async fn run_operations(
         &self,
         tables: &Tables,

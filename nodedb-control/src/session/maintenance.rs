@@ -32,7 +32,8 @@ impl Session {
         Session::of_job(worker, origin, RoleId::OWNER)
     }
 
-    /// A session for a job that runs statements on a table. It has the rights of the table's owner, and all rows of the table.
+    /// Creates a session for a background job that runs statements on a table. The session has the privileges of the
+    /// table's owner and sees all rows of the table.
     pub fn of_owner(
         worker: &Rc<Worker>,
         origin: Origin,
@@ -55,8 +56,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Lets the statements of a session from [`Session::of_owner`] name another table too. They have all its rows if it has
-    /// the same owner or a foreign key to the first table, and otherwise what was granted.
+    /// Allows a session from [`Session::of_owner`] to use an additional table. The session sees all its rows if it has the
+    /// same owner as the first table or a foreign key to it. Otherwise the granted privileges apply.
     pub fn include(&mut self, table: &Arc<Collection>) {
         let tables = &mut self.login.tables;
         if !tables.is_empty() && tables.iter().all(|known| known.name != table.name) {
@@ -64,7 +65,7 @@ impl Session {
         }
     }
 
-    /// The tables of a job to which neither privileges nor row policies apply.
+    /// Returns the tables that a job's session may use without privilege checks or row policies.
     pub(super) fn unrestricted_tables(&self) -> Vec<RelationName> {
         let tables = &self.login.tables;
         let is_whole = |table: &&Arc<Collection>| {
@@ -75,7 +76,7 @@ impl Session {
         whole.map(|table| table.name.clone()).collect()
     }
 
-    /// Fails unless the tables of a statement that the server has built are still those that it was built for.
+    /// Checks that the table names in a server-built statement still refer to the tables that it was built for.
     pub(super) fn check_tables(&self, parsed: &Parsed, catalog: &Snapshot) -> Result<()> {
         if self.login.is_of_node {
             let known = &self.login.tables;

@@ -139,7 +139,7 @@ pub struct Session {
     definer: routine::Definer,
     login: authority::Login,
     registered: Registered,
-    /// Overrides `statement_timeout` for one statement, nanoseconds.
+    /// Overrides `statement_timeout` for one statement, in nanoseconds.
     pub timeout_ns: Option<u64>,
     /// The last statement asked all cores one question.
     asked_all: Rc<Cell<bool>>,
@@ -152,7 +152,7 @@ pub struct Session {
     preparing: Preparing,
     kept: kept::Kept,
     inner: Rc<inner::Inner>,
-    /// The statement that begins can be paused by its client.
+    /// Whether the client can pause the statement that is about to start.
     pub is_pausing: bool,
 }
 
@@ -253,15 +253,16 @@ impl Session {
         Ok(session)
     }
 
-    /// Something arrives behind a statement that asked all cores one question: mostly the next such
-    /// statement. Cores are woken for the first of it only, however many pieces it comes in.
+    /// Called when input from the client arrives. If the last statement queried all cores, the next one probably will too,
+    /// so this wakes the cores in advance. They are woken only once, even if the input arrives in several pieces.
     pub fn expect(&self) {
         if self.asked_all.take() {
             self.worker.dispatcher.wake_ahead();
         }
     }
 
-    /// Takes over what statements depend on, after the settings have changed.
+    /// Updates the session state that is derived from settings, such as the current role. Call it after a setting has
+    /// changed.
     pub(crate) fn settings_changed(&mut self) {
         self.settings_version += 1;
         self.take_role();
@@ -302,7 +303,7 @@ impl Session {
         &self.info.style
     }
 
-    /// As the cancel key names the session.
+    /// The process id that identifies the session in its cancel key.
     pub fn process(&self) -> u32 {
         self.registered.id.0 as u32
     }
@@ -316,7 +317,7 @@ impl Session {
         &self.registered.activity
     }
 
-    /// Prepares a text of the server, of at most one statement; `None` when it holds none.
+    /// Prepares SQL text that comes from the server itself and has at most one statement. Returns `None` if it has none.
     pub fn prepare_text(
         &self,
         text: &str,
@@ -474,8 +475,8 @@ impl Session {
         }))
     }
 
-    /// Runs a prepared statement. `parameters`: values of its parameter types.
-    /// A write is durable when this returns; the rows of a query come as they are asked for.
+    /// Runs a prepared statement. `parameters` must have the statement's parameter types. A write is durable when this
+    /// returns; the rows of a query are produced on demand.
     pub async fn run(
         &mut self,
         prepared: &Rc<Prepared>,
@@ -772,13 +773,14 @@ impl Session {
         }
     }
 
-    /// The type of a parameter with its present definition: an enum may have got labels since the statement was prepared.
+    /// Returns the current definition of a parameter's type. An enum may have gained labels since the statement was
+    /// prepared.
     pub fn present_type(&self, of: DataType) -> DataType {
         let linked = of.user_oid().and_then(|_| self.catalog().linked(of));
         linked.unwrap_or(of)
     }
 
-    /// The catalog, with what the session's transaction has changed in it.
+    /// Returns the catalog as the session sees it, including the changes of its open transaction.
     pub fn catalog(&self) -> Arc<Snapshot> {
         let catalog = match self.transaction() {
             Some(transaction) => transaction.catalog(),
@@ -787,7 +789,7 @@ impl Session {
         Arc::new(catalog.along(&self.info.path, self.info.role))
     }
 
-    /// Changes whenever [`Session::catalog`] does.
+    /// A version number that changes whenever [`Session::catalog`] changes.
     pub fn catalog_version(&self) -> u64 {
         match self.transaction() {
             Some(transaction) => transaction.catalog_version(),
@@ -818,7 +820,7 @@ impl Session {
         environment
     }
 
-    /// Begins a statement, of the session's transaction if there is one.
+    /// Creates the context for a new statement, inside the session's transaction if there is one.
     pub(crate) fn statement_context(
         &self,
         schema_versions: SchemaVersions,

@@ -38,7 +38,7 @@ const COLUMNS: [(&str, DataType); 11] = [
     ("api_key", TEXT),
 ];
 
-/// What a session keeps between calls of `embed()`.
+/// The state that a session keeps between calls of `embed()`, including a cache of vectors.
 #[derive(Default)]
 pub(super) struct Calls {
     embedder: Embedder,
@@ -50,7 +50,7 @@ pub(super) struct Calls {
 }
 
 impl Session {
-    /// The vector of a text; NULL for an empty one. It takes `USAGE` on the model.
+    /// Computes the embedding vector of a text, or NULL for an empty text. Requires the `USAGE` privilege on the model.
     pub(super) async fn embed(&self, model: &str, text: &str) -> Result<Value> {
         let model = self.catalog().model(model)?.clone();
         model.check_usage(&self.who())?;
@@ -118,7 +118,7 @@ pub(super) fn columns(with_secrets: bool) -> Arc<[ResultColumn]> {
     utility::columns(&COLUMNS[..COLUMNS.len() - usize::from(!with_secrets)])
 }
 
-/// The rows for [`columns`].
+/// Returns one row for each model, with the columns of [`columns`].
 pub(super) fn models(
     catalog: &Snapshot,
     who: &Authority,

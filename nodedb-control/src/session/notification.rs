@@ -21,7 +21,7 @@ impl Session {
         &self.registered.listener
     }
 
-    /// Whether its client is to get notifications now. They are held back during a transaction.
+    /// Whether notifications can be delivered to the client now. They are held back during a transaction.
     pub fn receives_notifications(&self) -> bool {
         self.listener().is_listening() && !self.is_in_transaction()
     }
@@ -55,7 +55,7 @@ impl Session {
         Ok(Execution::done(Tag::Plain(tag)))
     }
 
-    /// Runs a statement that calls `pg_notify` to its end, then queues its notifications.
+    /// Runs a statement that calls `pg_notify` to completion, then queues its notifications for the commit.
     pub(super) async fn run_notifying(
         &self,
         run: impl Future<Output = Result<Execution>>,

@@ -8,14 +8,15 @@ use crate::node::cancel::Deadline;
 use crate::transaction::{SchemaVersions, StatementContext};
 
 impl Session {
-    /// Comes before a plan is checked against the catalog.
+    /// Records the current epoch of row policy changes. Call it before a plan is checked against the catalog.
     pub(super) fn note_policies(&self) {
         self.preparing
             .policies
             .set(self.worker.node.policy_changes.epoch());
     }
 
-    /// The context of that plan.
+    /// Creates the statement context for running a plan, with the policy epoch that `note_policies` recorded before the
+    /// plan was checked.
     pub(super) fn planned_context(
         &self,
         tables: SchemaVersions,
@@ -26,7 +27,8 @@ impl Session {
         context
     }
 
-    /// Whether a commit has changed the row policies of these tables since `seen`. Waits for its catalog.
+    /// Returns whether a commit has changed the row policies of `tables` since the epoch `seen`. Waits until the catalog
+    /// shows such a change.
     pub(super) async fn wait_for_policies(
         &self,
         seen: Epoch,

@@ -22,7 +22,7 @@ use crate::node::cancel::Deadline;
 use crate::node::listed::{Details, Listing};
 use crate::node::plans::{Kind, Prepared};
 
-/// A statement that was prepared in SQL.
+/// A statement that was prepared with the SQL command `PREPARE`.
 pub(super) struct NamedStatement {
     pub statement: KeptStatement,
     listing: Listing,
@@ -44,7 +44,7 @@ fn unbounded(declared: DataType) -> DataType {
 }
 
 impl Session {
-    /// Whether a statement of this name was prepared in SQL.
+    /// Whether the SQL command `PREPARE` has created a statement of this name.
     pub fn has_statement(&self, name: &str) -> bool {
         self.named.statements.contains_key(name)
     }
@@ -55,7 +55,7 @@ impl Session {
         found.ok_or_else(|| no_statement(&name))
     }
 
-    /// The columns that `EXECUTE` gives.
+    /// Returns the result columns of an `EXECUTE`. `None` for `PREPARE`, `DEALLOCATE` and statements without rows.
     pub(super) fn prepared_columns(
         &self,
         statement: &PreparedStatement,
@@ -68,7 +68,7 @@ impl Session {
         }
     }
 
-    /// `text`: of the statement.
+    /// Runs `PREPARE`, `EXECUTE` or `DEALLOCATE`. `text` is the SQL text of the statement.
     pub(super) async fn run_prepared(
         &mut self,
         text: &str,

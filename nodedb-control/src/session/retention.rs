@@ -55,7 +55,7 @@ struct Pass {
     logged: i64,
 }
 
-/// The background job that deletes old rows.
+/// The background job that deletes the rows of time series after their retention time.
 #[derive(Default)]
 pub struct Retention {
     passes: HashMap<CollectionId, Pass>,

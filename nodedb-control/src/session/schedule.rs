@@ -53,7 +53,7 @@ pub struct Schedules {
 }
 
 impl Schedules {
-    /// Makes the job of each database. They share the node's limit of runs.
+    /// Returns a factory that creates the schedule job of each database. The jobs share the node's limit on runs.
     pub fn factory() -> impl Fn() -> Schedules + Send {
         let all_runs = Shares::default();
         move || Schedules {
@@ -107,7 +107,7 @@ impl BackgroundJob for Schedules {
     }
 }
 
-/// Whether a schedule is paused, or held since a restore.
+/// Whether a schedule is paused, or is on hold after a restore.
 pub(super) fn is_paused(worker: &Worker, schedule: &Schedule) -> bool {
     let (consumers, kind) = (
         &worker.node.sessions.consumers,
@@ -344,7 +344,8 @@ impl Session {
         Ok(tag)
     }
 
-    /// A procedure has ended its transaction. If that has undone the row of a run, the next transaction inserts it again.
+    /// Called after a procedure has ended its transaction. If a rollback has undone the row that records the schedule's
+    /// run, inserts the row again in the next transaction.
     pub(super) async fn renew_claim(&self, is_committed: bool) -> Result<()> {
         let Some(claim) = self.inner.claim.take().filter(|_| !is_committed) else {
             return Ok(());

@@ -37,7 +37,7 @@ use crate::write::audit::By;
 const LOADING_TIME_FACTOR: u64 = 10;
 
 impl Session {
-    /// Runs a schema change as a statement of the session's transaction, or as one of its own.
+    /// Runs a schema change in the session's transaction, or in a transaction of its own if there is none.
     pub(super) async fn change_schema<T>(
         &self,
         tag: &'static str,
@@ -78,7 +78,7 @@ impl Session {
         self.in_transaction(deadline, run).await
     }
 
-    /// The change, as a future that does not borrow the session.
+    /// Returns a future that runs a schema change without borrowing the session.
     pub(super) fn schema_change<T>(
         &self,
         mut context: StatementContext,
@@ -128,8 +128,8 @@ impl Session {
         Box::pin(async move { Session::change(&worker, tag, &deadline, is_loading, whole).await })
     }
 
-    /// Whether a superuser has turned `check_function_bodies` off, as dumps do. Definitions then get more room and time,
-    /// so that those which were only just accepted load again (C1).
+    /// Whether a superuser has turned `check_function_bodies` off, as dumps do. Definitions then get higher size and time
+    /// limits, so that a definition that was only just accepted can be loaded again (C1).
     pub(super) fn is_loading(&self) -> bool {
         self.settings
             .get("check_function_bodies")
@@ -137,8 +137,8 @@ impl Session {
             && self.who().is_superuser
     }
 
-    /// Runs a schema change as a task of its own, so that it ends whatever the client does. Once the
-    /// statement is cancelled, late or dropped, the change is asked to stop, and has the last word on that.
+    /// Runs a schema change in a separate task, so that it comes to an end whatever the client does. If the statement is
+    /// cancelled, times out or is dropped, the task is asked to stop, and decides itself whether it does.
     pub(super) async fn change<T>(
         worker: &Rc<Worker>,
         tag: &'static str,
@@ -344,7 +344,8 @@ impl Session {
         Ok(done)
     }
 
-    /// `LOCK TABLE`. The modes up to that of writers are shared, and the stronger ones are exclusive.
+    /// Runs `LOCK TABLE`. Modes up to `ROW EXCLUSIVE` take the shared table lock, and stronger modes take the exclusive
+    /// one.
     pub(super) async fn lock_tables(&self, lock: &Lock, deadline: &Deadline) -> Result<Execution> {
         let mut context = self.statement_context([].into(), deadline);
         let Some(command) = context.command.clone() else {

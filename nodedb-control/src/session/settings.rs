@@ -29,7 +29,8 @@ use crate::node::recall::Accuracy;
 use crate::transaction::LockTimeouts;
 use restrictions::{RESTRICTED_KINDS, TRUSTED_OWNERS, relation_kinds, role_names};
 
-/// PostgreSQL's release that we speak like, and our own.
+/// The server version that clients see: the PostgreSQL release that NodeDB is compatible with, followed by NodeDB's own
+/// version.
 pub const SERVER_VERSION: &str = concat!("15.0 (NodeDB ", env!("CARGO_PKG_VERSION"), ")");
 
 pub(super) const SESSION_USER: &str = "session_authorization";
@@ -155,7 +156,7 @@ impl FollowerReads {
         }
     }
 
-    /// What the settings of a new connection ask for. Fails with 22023 for an unknown value.
+    /// Reads the value of `follower_reads` from the settings of a new connection. Fails with 22023 for an unknown value.
     pub fn among<'a>(settings: impl Iterator<Item = (&'a str, &'a str)>) -> Result<FollowerReads> {
         let given = settings.filter(|(name, _)| name.eq_ignore_ascii_case(FOLLOWER_READS));
         let value = given.last().map_or("off", |(_, value)| value);
@@ -167,14 +168,14 @@ impl FollowerReads {
     }
 }
 
-/// A session's values.
+/// The values of a session's settings.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// By lower-case name; what is missing has its default.
     values: Arc<BTreeMap<String, String>>,
     /// What `RESET` goes back to: the values given when the session began.
     initial: Arc<BTreeMap<String, String>>,
-    /// Those that applications make up, by lower-case name, which has a dot.
+    /// The custom settings that applications define, by lower-case name. Their names contain a dot.
     own: Arc<BTreeMap<String, String>>,
     reported: Vec<(&'static str, String)>,
     /// Of `statement_timeout`, which every statement asks for.
@@ -196,8 +197,8 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// `user`: as the client named itself. `parameters`: those of the start-up message that are
-    /// settings.
+    /// Creates the settings of a new session. `user` is the user name that the client gave, and `parameters` are the
+    /// settings in its start-up message.
     pub fn new<'a>(
         user: &str,
         parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
@@ -250,7 +251,7 @@ impl Settings {
         FollowerReads::named(&self.value(known(FOLLOWER_READS))).unwrap_or(FollowerReads::Off)
     }
 
-    /// The session runs on a follower.
+    /// Turns `in_hot_standby` on, to show that the session runs on a follower.
     pub(super) fn set_on_follower(&mut self) {
         Arc::make_mut(&mut self.values).insert("in_hot_standby".to_owned(), "on".to_owned());
     }
@@ -266,7 +267,7 @@ impl Settings {
         Ok(self.value(definition(name)?))
     }
 
-    /// The setting's name in the spelling of the table.
+    /// Returns the canonical spelling of a setting's name.
     pub fn canonical_name(name: &str) -> Result<String> {
         match own_name(name) {
             Some(name) => Ok(name),
@@ -296,12 +297,12 @@ impl Settings {
             .to_owned()
     }
 
-    /// Whether neither has changed since one was cloned from the other.
+    /// Whether `self` and `other` are clones of each other that have not been changed since.
     pub fn is_shared_with(&self, other: &Settings) -> bool {
         Arc::ptr_eq(&self.own, &other.own) && Arc::ptr_eq(&self.values, &other.values)
     }
 
-    /// What names and values take, bytes.
+    /// The memory used by the names and values of the settings, in bytes.
     pub fn bytes(&self) -> usize {
         let all = self.own.iter().chain(self.values.iter());
         all.map(|(name, value)| name.len() + value.len() + ENTRY_BYTES)
@@ -348,7 +349,7 @@ impl Settings {
         Ok(())
     }
 
-    /// `SET name TO DEFAULT` and `RESET name`.
+    /// Resets a setting, for `SET name TO DEFAULT` and `RESET name`.
     pub fn reset(&mut self, name: &str) -> Result<()> {
         if let Some(name) = own_name(name) {
             // A custom setting that was set once stays defined and empty, as in PostgreSQL.
@@ -426,12 +427,12 @@ impl Settings {
         }
     }
 
-    /// Changes that the client has to be told of, once.
+    /// Takes the changed settings that must be reported to the client. Each change is returned once.
     pub fn take_reported(&mut self) -> Vec<(&'static str, String)> {
         std::mem::take(&mut self.reported)
     }
 
-    /// What a client is told when the session begins.
+    /// Returns the settings that are reported to the client when the session begins.
     pub fn all_reported(&self) -> Vec<(&'static str, String)> {
         TABLE
             .iter()
@@ -440,7 +441,7 @@ impl Settings {
             .collect()
     }
 
-    /// The same with those that applications have made up.
+    /// Returns all settings, including the custom ones that applications have defined.
     pub fn all_and_own(&self) -> Vec<Setting> {
         let own = self.own.iter().map(|(name, value)| Setting {
             name: name.clone().into(),
@@ -468,12 +469,12 @@ impl Settings {
         effective.chain(others).collect()
     }
 
-    /// `statement_timeout`, nanoseconds.
+    /// The value of `statement_timeout`, in nanoseconds.
     pub fn statement_timeout_ns(&self) -> Option<u64> {
         self.timeout_ns
     }
 
-    /// `idle_in_transaction_session_timeout`, nanoseconds.
+    /// The value of `idle_in_transaction_session_timeout`, in nanoseconds.
     pub fn idle_ns(&self) -> Option<u64> {
         self.idle_ns
     }
@@ -486,7 +487,7 @@ impl Settings {
         &self.style
     }
 
-    /// Where names are looked up, but for the session's temporary tables.
+    /// The search path for names, without the session's temporary schema.
     pub fn path(&self) -> &Arc<SearchPath> {
         &self.path
     }
@@ -501,7 +502,8 @@ impl Settings {
         SearchPath::of(names.collect())
     }
 
-    /// Isolation and access mode of the transaction that runs; `None` outside of one.
+    /// Sets the isolation level and access mode that the settings show for the current transaction. `None` means that there
+    /// is no transaction.
     pub fn show_transaction(&mut self, modes: Option<Modes>) {
         self.transaction = modes;
     }
@@ -517,14 +519,14 @@ impl Settings {
         role.filter(|role| *role != "none")
     }
 
-    /// Of `row_security`, which is on unless somebody says otherwise.
+    /// Whether `row_security` is on, which is the default.
     pub fn has_row_security(&self) -> bool {
         self.values
             .get("row_security")
             .is_none_or(|value| value == "on")
     }
 
-    /// Of `system_time`, unless it is empty.
+    /// The value of the setting `system_time`, or `None` if it is empty.
     pub fn system_time(&self) -> Option<&str> {
         self.values
             .get(SYSTEM_TIME)
@@ -532,12 +534,12 @@ impl Settings {
             .filter(|moment| !moment.is_empty())
     }
 
-    /// Of `client_encoding`.
+    /// The value of `client_encoding`.
     pub fn encoding(&self) -> Encoding {
         self.encoding
     }
 
-    /// Says to the client whether the session's role is a superuser.
+    /// Sets `is_superuser`, which tells the client whether the session's role is a superuser.
     pub fn show_superuser(&mut self, is_superuser: bool) {
         let value = if is_superuser { "on" } else { "off" };
         self.store(known("is_superuser"), value.to_owned());
@@ -548,12 +550,12 @@ impl Settings {
         self.isolation
     }
 
-    /// Of `default_transaction_read_only`.
+    /// Whether `default_transaction_read_only` is on.
     pub fn is_read_only(&self) -> bool {
         self.is_read_only
     }
 
-    /// Of `default_transaction_deferrable`.
+    /// Whether `default_transaction_deferrable` is on.
     pub fn is_deferrable(&self) -> bool {
         self.values
             .get("default_transaction_deferrable")
@@ -565,7 +567,7 @@ impl Settings {
         self.lock_timeouts
     }
 
-    /// How exact nearest-neighbour searches are.
+    /// The accuracy that nearest-neighbour searches must have.
     pub fn accuracy(&self) -> Accuracy {
         self.requested_accuracy.unwrap_or(self.accuracy)
     }
@@ -583,7 +585,7 @@ impl Settings {
         ms.map(|ms| ms.saturating_mul(1_000_000))
     }
 
-    /// Takes back what was set since `before` was this.
+    /// Reverts the settings to the earlier copy `before`.
     pub fn go_back_to(&mut self, before: Settings) {
         self.own = before.own.clone();
         for definition in self.changeable(&before) {
@@ -594,7 +596,7 @@ impl Settings {
         }
     }
 
-    /// Gives a setting a value that it had before.
+    /// Restores an earlier value of a setting.
     pub fn restore(&mut self, name: &str, value: &str) {
         if let Some(name) = own_name(name) {
             Arc::make_mut(&mut self.own).insert(name, value.to_owned());
@@ -778,7 +780,7 @@ fn schemas(value: &str) -> Option<Vec<String>> {
     }
 }
 
-/// Milliseconds of a duration as PostgreSQL writes one: a number with a unit, or milliseconds.
+/// Parses a duration in PostgreSQL's syntax and returns it in milliseconds. A number without a unit means milliseconds.
 pub fn parse_duration(value: &str) -> Option<u64> {
     let value = value.trim();
     let digits = value.len() - value.trim_start_matches(|c: char| c.is_ascii_digit()).len();

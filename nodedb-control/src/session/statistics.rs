@@ -57,7 +57,8 @@ impl Counted {
         }
     }
 
-    /// A statement has succeeded, and no transaction is open. It was one of its own, unless it has ended one.
+    /// Counts a statement that has succeeded with no transaction left open as one commit, unless it has itself ended a
+    /// transaction.
     pub fn succeed_alone(&mut self) {
         if !self.has_ended {
             self.end_transaction(true);
@@ -65,7 +66,8 @@ impl Counted {
         self.has_ended = false;
     }
 
-    /// The same for one that has failed.
+    /// Counts a statement that has failed with no transaction left open as one rollback, unless it has itself ended a
+    /// transaction.
     pub fn fail_alone(&mut self) {
         if !self.has_ended {
             self.end_transaction(false);
@@ -83,7 +85,7 @@ pub(super) struct Measurement {
 }
 
 impl Measurement {
-    /// The statement has ended without an error. `rows`: those that it has returned or changed.
+    /// Records the statistics of a statement that has succeeded. `rows` is the number of rows that it returned or changed.
     pub fn record(self, rows: u64) {
         let took_ns = self
             .node
@@ -107,7 +109,7 @@ impl Measurement {
 }
 
 impl Session {
-    /// Lists a prepared statement or a cursor for as long as the result lives.
+    /// Adds a prepared statement or a cursor to the session's listed objects, until the returned value is dropped.
     pub fn list_object(&self, name: &str, text: Arc<str>, details: Details) -> Listing {
         let now_us = now_us(&self.worker.node.clock);
         self.activity().listed.add(name, text, details, now_us)
@@ -134,7 +136,8 @@ impl Session {
         measures
     }
 
-    /// Begins to measure a client's statement, if the database has the extension. `EXECUTE` counts as what it runs.
+    /// Starts measuring a client's statement, if the database has the extension `pg_stat_statements`. An `EXECUTE` counts
+    /// as the statement that it runs.
     pub(super) fn measure(&self, prepared: &Prepared) -> Option<Box<Measurement>> {
         if self.kept.counted.database.is_none() || !self.measures_statements() {
             return None;
@@ -175,7 +178,7 @@ impl Session {
         }))
     }
 
-    /// Notes a `VACUUM` or an `ANALYZE` of these tables, or of all if there are none.
+    /// Records a `VACUUM` or an `ANALYZE` in the statistics of `tables`, or of all tables if the list is empty.
     pub(super) fn count_maintenance(&self, tables: &[Arc<Collection>], is_analyze: bool) {
         let (catalog, database) = (self.catalog(), self.worker.database_counters());
         let all = catalog.all_collections().filter(|_| tables.is_empty());

@@ -51,7 +51,7 @@ fn chosen(read: &StreamRead) -> Result<Vec<usize>> {
     columns.iter().map(position).collect()
 }
 
-/// The columns that a read gives.
+/// Returns the result columns of a `SELECT … FROM STREAM`.
 pub(super) fn columns(read: &StreamRead) -> Result<Arc<[ResultColumn]>> {
     let column = |at: usize| ResultColumn {
         name: STREAM_COLUMNS[at].0.to_owned(),
@@ -62,8 +62,8 @@ pub(super) fn columns(read: &StreamRead) -> Result<Arc<[ResultColumn]>> {
     Ok(chosen(read)?.into_iter().map(column).collect())
 }
 
-/// The types of a read's parameters: bigint, or the whole numbers that the client declared. 42804
-/// when it declared another type, 42P18 for one that the statement does not use.
+/// Returns the parameter types of a stream read: `bigint`, or the integer type that the client declared. Fails with 42804
+/// if the client declared another type, and with 42P18 for a parameter that the statement does not use.
 pub(super) fn parameters(read: &StreamRead, hints: &[Option<DataType>]) -> Result<Vec<DataType>> {
     let mut types = hints.to_vec();
     for (written, clause) in [(&read.since, "SINCE"), (&read.limit, "LIMIT")] {
@@ -105,7 +105,7 @@ fn placeholder(written: &ast::Expr) -> Option<usize> {
     usize::from(number).checked_sub(1)
 }
 
-/// Every stream with its collection, by name.
+/// Lists all change streams with their collections, ordered by name.
 pub fn list(catalog: &Snapshot) -> Vec<(Arc<Stream>, Arc<Collection>)> {
     let with_collection = |stream: &Arc<Stream>| {
         let collection = catalog.collection_by_id(stream.collection)?;

@@ -81,8 +81,8 @@ impl Session {
         Ok(())
     }
 
-    /// A table was made for which each commit does something: the first is that of its own statement, if that is
-    /// no part of a transaction.
+    /// Called after a table with an `ON COMMIT` action was created. From now on each commit runs these actions. Outside of
+    /// a transaction they run at once, for the creating statement.
     pub(super) async fn begin_at_commit(&mut self) -> Result<()> {
         self.at_commit = true;
         if !self.is_in_transaction() {
@@ -92,7 +92,8 @@ impl Session {
         Ok(())
     }
 
-    /// Whether the next write is to be a transaction of its own that [`Session::before_commit`] sees the end of.
+    /// Whether the next autocommit write must be wrapped in a transaction, so that [`Session::before_commit`] runs the `ON
+    /// COMMIT` actions.
     pub(super) fn watches_commits(&self) -> bool {
         self.at_commit && !self.is_in_transaction()
     }
@@ -138,7 +139,7 @@ impl Session {
         attempt::run(context, command, &mut stop, task).await
     }
 
-    /// Drops all that is temporary; `None` when nothing was ever made.
+    /// Returns a future that drops all temporary objects of the session. `None` if the session never created any.
     pub(super) fn clear_temporary(&mut self) -> Option<impl Future<Output = ()> + use<>> {
         let schema = self.info.path.temporary.clone()?;
         self.at_commit = false;

@@ -47,7 +47,7 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    /// `value` is NULL, JSON, or the text of JSON. Fails with 54000 for a message that is too large.
+    /// Queues a message for the commit. `value` is NULL, JSON, or JSON text. Fails with 54000 if the message is too large.
     pub fn publish(&self, key: Value, value: Value) -> Result<()> {
         let key = (!key.is_null()).then(|| {
             let mut shown = String::new();
@@ -97,14 +97,15 @@ fn check_size(bytes: usize) -> Result<()> {
 }
 
 impl Session {
-    /// Begins a new command of the open transaction, also in a function that is not volatile.
+    /// Creates a statement context with a new command of the open transaction, even inside a function that is not volatile.
     pub(super) fn writing_context(&self, deadline: &Deadline) -> Result<StatementContext> {
         let mut context = self.statement_context([].into(), deadline);
         context.command = Some(context.require_command()?.again().at_newest());
         Ok(context)
     }
 
-    /// Locks a topic against `DROP` and `ALTER` until the transaction ends. Fails with 42501 without `INSERT`.
+    /// Returns a publisher for a topic, and locks the topic against `DROP` and `ALTER` until the transaction ends. Fails
+    /// with 42501 without the `INSERT` privilege.
     pub(super) async fn publisher(
         &self,
         name: &RelationName,
@@ -193,7 +194,7 @@ struct Visited {
     news: watch::Receiver<()>,
 }
 
-/// The background job that deletes old messages.
+/// The background job that deletes the messages that topics no longer retain.
 #[derive(Default)]
 pub struct TopicRetention {
     visited: HashMap<CollectionId, Visited>,

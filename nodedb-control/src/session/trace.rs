@@ -58,7 +58,7 @@ fn operation(parsed: &Parsed) -> String {
 }
 
 impl Session {
-    /// Sets the parent of the following statements.
+    /// Sets the parent span for the traces of the following statements.
     pub fn trace_under(&self, request: Option<SpanContext>) {
         self.inner.tracing.request.set(request);
     }
@@ -78,7 +78,8 @@ impl Session {
         Some(span)
     }
 
-    /// The same for work that is no statement of SQL, such as the commit at the end of a request.
+    /// Begins a tracing span, if it is sampled, for work that is not an SQL statement, such as the commit at the end of a
+    /// request.
     pub(super) fn trace_command(&self, name: &str) -> Option<Span> {
         let tracer = self.worker.node.tracer.get()?;
         self.begin_span(tracer, None, || name.to_owned())
@@ -122,7 +123,8 @@ impl Session {
         Some(span)
     }
 
-    /// A transaction begins that no statement has begun, so it continues no earlier trace.
+    /// Resets the trace of the transaction when one begins without a statement, so that it does not continue an earlier
+    /// trace.
     pub(super) fn trace_transaction(&self) {
         self.inner.tracing.of_transaction.set(None);
     }

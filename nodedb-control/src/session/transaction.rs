@@ -59,7 +59,7 @@ struct Savepoint {
 /// What a savepoint takes beside its name and its settings, bytes.
 const SAVEPOINT_BYTES: usize = 2 * size_of::<Savepoint>();
 
-/// What a session that is ready for a message is told to be in.
+/// The transaction status that a session reports to its client when it is ready for the next message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Status {
     Idle,
@@ -76,12 +76,14 @@ impl Session {
         }
     }
 
-    /// Lets a native client that does not share its session begin and end transactions by statements.
+    /// Sets whether a native client has the session to itself. Only then may it begin and end transactions with SQL
+    /// statements.
     pub fn set_exclusive(&mut self, is_exclusive: bool) {
         self.login.is_exclusive = is_exclusive;
     }
 
-    /// How long the session may be idle now.
+    /// How long the session may stay idle in its current transaction. `None` outside of a transaction, or if there is no
+    /// limit.
     pub fn idle_limit(&self) -> Option<Duration> {
         if !self.is_in_transaction() {
             return None;
@@ -89,12 +91,12 @@ impl Session {
         self.settings.idle_ns().map(Duration::from_nanos)
     }
 
-    /// Whether statements run in a transaction that goes on after them.
+    /// Whether the session is in a transaction that outlasts a single statement, including a failed one.
     pub fn is_in_transaction(&self) -> bool {
         self.block.transaction.is_some() || self.block.has_failed
     }
 
-    /// The same for a transaction that ends with the message.
+    /// Whether the session is in an implicit transaction, which ends with the client's current message.
     pub fn is_in_implicit(&self) -> bool {
         self.block.is_implicit
     }
@@ -103,13 +105,13 @@ impl Session {
         self.block.transaction.as_ref()
     }
 
-    /// Whether the statements of a text are to be one transaction: there are several, and one of them
-    /// writes, locks, or says itself where transactions begin and end.
+    /// Whether the statements of one query text must run as one transaction. That is so if there are several, and one of
+    /// them writes, locks, or begins or ends a transaction.
     pub fn are_together(all: &[std::sync::Arc<Parsed>]) -> bool {
         all.len() > 1 && all.iter().any(|p| p.acts())
     }
 
-    /// Begins a transaction that ends with the message, unless there is one.
+    /// Begins an implicit transaction, which ends with the client's current message. Does nothing if a transaction is open.
     pub fn begin_implicit(&mut self) {
         if !self.is_in_transaction() {
             self.trace_transaction();
@@ -118,7 +120,8 @@ impl Session {
         }
     }
 
-    /// Begins a transaction for a client that says it without SQL. 25001 when there is one.
+    /// Begins a transaction block for a client that requests it without SQL. Fails with 25001 if a transaction is already
+    /// open.
     pub fn begin_block(&mut self, modes: Modes) -> Result<()> {
         if self.is_in_transaction() {
             return Err(Failure::new(
@@ -131,8 +134,8 @@ impl Session {
         Ok(())
     }
 
-    /// Commits what [`Session::begin_block`] has begun. Where SQL's `COMMIT` answers `ROLLBACK`,
-    /// since a statement has failed, this fails with 25P02.
+    /// Commits the transaction that [`Session::begin_block`] began. If one of its statements has failed, rolls back and
+    /// fails with 25P02, whereas SQL's `COMMIT` would answer `ROLLBACK`.
     pub async fn commit_block(&mut self) -> Result<()> {
         if !self.is_in_transaction() {
             return Err(no_transaction("a commit"));
@@ -158,8 +161,7 @@ impl Session {
         committed
     }
 
-    /// Writes rows of a system collection as a statement of the transaction; gives the number of those
-    /// that changed.
+    /// Writes rows of a system collection as a statement of the open transaction. Returns the number of changed rows.
     pub async fn write_system(&self, collection: CollectionId, rows: Vec<RowWrite>) -> Result<u64> {
         let deadline = self.deadline();
         let context = self.statement_context([].into(), &deadline);
@@ -173,7 +175,7 @@ impl Session {
         self.roll_back().await;
     }
 
-    /// Commits what [`Session::begin_implicit`] has begun.
+    /// Commits the implicit transaction that [`Session::begin_implicit`] began, if there is one.
     pub async fn end_implicit(&mut self) -> Result<()> {
         match self.block.is_implicit {
             true => self.commit_traced().await,
@@ -181,7 +183,8 @@ impl Session {
         }
     }
 
-    /// An error was reported: the transaction has failed, and a message's own one is over.
+    /// Called after an error was reported to the client. Marks an explicit transaction as failed, and rolls back an
+    /// implicit one.
     pub fn fail(&mut self) {
         if !self.is_in_transaction() {
             return self.kept.counted.fail_alone();
@@ -201,7 +204,7 @@ impl Session {
         }
     }
 
-    /// Fails with 25P02 for a statement that a failed transaction does not take.
+    /// Fails with 25P02 if the transaction has failed, unless the statement ends it or rolls back to a savepoint.
     pub(super) fn admit(&self, statement: &Statement) -> Result<()> {
         let ends = matches!(
             statement,
@@ -218,7 +221,7 @@ impl Session {
         }
     }
 
-    /// Fails with 25006 in a read-only transaction. `what`: the command.
+    /// Fails with 25006 in a read-only transaction. `what` names the command in the error message.
     pub(super) fn check_writable(&self, what: &str) -> Result<()> {
         let is_read_only = match self.is_in_transaction() {
             true => self.block.is_read_only,
@@ -239,7 +242,7 @@ impl Session {
         }
     }
 
-    /// The same for a write. A read-only transaction may write its temporary tables.
+    /// Fails with 25006 for a write in a read-only transaction, unless the write goes to a temporary table.
     pub(super) fn check_may_write(&self, write: &WritePlan) -> Result<()> {
         match write.collection.name.is_temporary() {
             true => Ok(()),
@@ -352,24 +355,24 @@ impl Session {
         self.leave(true);
     }
 
-    /// A setting is changed for good: what it was before `SET LOCAL` does not come back.
+    /// Makes a setting's change outlast the transaction: forgets the value that would be restored after a `SET LOCAL`.
     pub(super) fn set_for_good(&mut self, name: &str) {
         let local = &mut self.block.local;
         local.retain(|(known, _)| !known.eq_ignore_ascii_case(name));
     }
 
-    /// Exchanges the list of what `SET LOCAL` has changed.
+    /// Replaces the list of settings that `SET LOCAL` has changed, and returns the old list.
     pub(super) fn replace_local(&mut self, local: Vec<(String, String)>) -> Vec<(String, String)> {
         std::mem::replace(&mut self.block.local, local)
     }
 
-    /// Whether the transaction has changed a setting until its end only.
+    /// Whether the transaction has changed this setting with `SET LOCAL`.
     pub(super) fn is_local(&self, name: &str) -> bool {
         let mut local = self.block.local.iter();
         local.any(|(known, _)| known.eq_ignore_ascii_case(name))
     }
 
-    /// Remembers a setting that `SET LOCAL` is about to change; false outside of a transaction.
+    /// Saves the value of a setting that `SET LOCAL` is about to change. Returns false outside of a transaction.
     pub(super) fn set_local(&mut self, name: &str) -> Result<bool> {
         if !self.is_in_transaction() {
             return Ok(false);
@@ -393,7 +396,7 @@ impl Session {
         Ok(true)
     }
 
-    /// Runs one of the statements that transactions are made of.
+    /// Runs a transaction control statement, such as `BEGIN`, `COMMIT` or `ROLLBACK`.
     pub(super) async fn control(
         &mut self,
         control: &Control,
@@ -525,7 +528,7 @@ impl Session {
         Ok(())
     }
 
-    /// Forgets the newest savepoint of this name, and those after it.
+    /// Releases the newest savepoint of this name and all later savepoints.
     pub(super) fn release_savepoint(&mut self, name: &str) -> Result<()> {
         self.require_transaction()?.release(name)?;
         let savepoints = &mut self.block.savepoints;
@@ -538,7 +541,7 @@ impl Session {
         Ok(())
     }
 
-    /// Undoes everything since the newest savepoint of this name, which stays.
+    /// Rolls back to the newest savepoint of this name. The savepoint itself is kept.
     pub(super) async fn roll_back_to(&mut self, name: &str) -> Result<()> {
         let transaction = self.require_transaction()?.clone();
         let from = transaction.roll_back_to(name).await?;
@@ -557,7 +560,8 @@ impl Session {
         Ok(())
     }
 
-    /// `COMMIT` or `ROLLBACK` in a routine. The next transaction begins at once, with the same modes if `chain` is set.
+    /// Runs `COMMIT` or `ROLLBACK` inside a routine. The next transaction begins at once, with the same modes if `chain` is
+    /// set.
     pub(super) async fn end_and_begin(
         &mut self,
         commits: bool,
@@ -735,7 +739,7 @@ fn no_transaction(what: &str) -> Failure {
     )
 }
 
-/// What a client is told that was idle in its transaction for too long.
+/// The error for a client that was idle in a transaction for too long.
 pub fn idle_in_transaction() -> Failure {
     Failure::new(
         SqlState::IdleInTransactionTimeout,

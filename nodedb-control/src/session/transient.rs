@@ -8,7 +8,8 @@ use nodedb_types::{Failure, SqlState};
 
 use crate::ddl::quota;
 
-/// Whether the same work can succeed later. Never true of an error that a routine raises, whatever its SQLSTATE.
+/// Whether an error is transient, so that the same work can succeed later. An error that a routine raises is never
+/// transient, whatever its SQLSTATE.
 pub(super) fn is_transient(failure: &Failure) -> bool {
     use SqlState as S;
     match failure.code() {

@@ -116,8 +116,8 @@ impl Session {
         self.serving(requests, deadline, work).await
     }
 
-    /// Writes the encoded rows of a `COPY` as one `INSERT`, and returns how many its triggers have let through. `begun`: the
-    /// context in which they were received.
+    /// Writes the encoded rows of a `COPY` as one `INSERT`, so that triggers fire. Returns the number of rows that the
+    /// triggers let through. `begun` is the context in which the rows were received.
     pub(super) async fn copy_with_triggers<'a, Rows: Iterator<Item = &'a [u8]>>(
         &mut self,
         insert: &Bound,
@@ -141,7 +141,7 @@ impl Session {
         Ok(self.in_transaction(&begun.deadline, run).await?.affected)
     }
 
-    /// Runs the deferred checks and triggers that are due. `is_commit`: all of them are.
+    /// Runs the deferred constraint checks and triggers that are due, or all of them if `is_commit` is set.
     pub(super) async fn run_deferred(
         &mut self,
         is_commit: bool,
@@ -161,7 +161,8 @@ impl Session {
     }
 }
 
-/// Fails with 0A000 if a way of writing that cannot fire triggers would have to.
+/// Fails with 0A000 if the table has a trigger for one of `events`. Used by write paths that cannot fire triggers; `way`
+/// names the path.
 pub(super) fn refuse(table: &Collection, events: &[Event], way: &str) -> Result<()> {
     let mut triggers = table.triggers.iter();
     let Some(trigger) =

@@ -29,7 +29,7 @@ use crate::node::restored;
 use crate::persist::{self, store};
 use crate::write::audit::By;
 
-/// Columns of a statement's rows, for a table of this module.
+/// Builds the result columns of a utility statement from a list of names and types.
 pub(super) fn columns(list: &[(&str, DataType)]) -> Arc<[ResultColumn]> {
     list.iter()
         .map(|(name, data_type)| ResultColumn {
@@ -87,7 +87,7 @@ fn streams_columns() -> Arc<[ResultColumn]> {
     ])
 }
 
-/// A text for each call.
+/// Returns the result columns of a statement that calls `set_config`: one text column for each call.
 pub(super) fn set_config_columns(set: &SetConfig) -> Arc<[ResultColumn]> {
     let names = set.names.iter().map(|name| (&**name, TEXT));
     columns(&names.collect::<Vec<_>>())
@@ -101,7 +101,7 @@ fn show_columns(name: Option<&str>) -> Result<Arc<[ResultColumn]>> {
     })
 }
 
-/// Makes rows of values that have the columns' types.
+/// Converts rows of values to record batches. The values must have the types of `columns`.
 pub(super) fn rows(columns: &[ResultColumn], rows: Vec<Vec<Value>>) -> Result<Vec<RecordBatch>> {
     if rows.is_empty() {
         return Ok(Vec::new());
@@ -125,7 +125,7 @@ pub(super) fn text(value: impl Into<String>) -> Value {
 }
 
 impl Session {
-    /// The columns that a utility statement gives.
+    /// Returns the result columns of a utility statement, or `None` if it returns no rows.
     pub(super) fn utility_columns(&self, parsed: &Parsed) -> Result<Option<Arc<[ResultColumn]>>> {
         Ok(match &parsed.statement {
             Statement::ExplainAlter(_) => Some(explain_columns(false)),
@@ -235,7 +235,7 @@ impl Session {
         }
     }
 
-    /// Fails with 25001 in a transaction.
+    /// Fails with 25001 inside a transaction. `what` names the command that must run outside of one.
     pub(super) fn check_alone(&self, what: &str) -> Result<()> {
         match self.is_in_transaction() {
             false => Ok(()),
@@ -424,7 +424,7 @@ impl Session {
         Ok(Execution::ready(columns, Tag::Plain("SHOW"), batches))
     }
 
-    /// `value`: `None` for the default.
+    /// Runs `SET`, or `SET LOCAL` if `is_local`. A `value` of `None` resets the setting to its default.
     pub(super) fn set(
         &mut self,
         name: &str,

@@ -61,7 +61,8 @@ impl Parts for Planned<'_> {
 }
 
 impl Session {
-    /// Fails for a statement of several parts that cannot run now.
+    /// Checks a statement whose `WITH` clause writes or whose subqueries lock rows. Fails in a read-only transaction, or if
+    /// the statement takes advisory locks.
     pub(super) fn check_parts(&self, bound: &Bound, writes: &[Command]) -> Result<()> {
         let mut commands = std::iter::once(bound.command()).chain(writes.iter().copied());
         let write = commands.find(|command| *command != Command::Select);
@@ -73,7 +74,8 @@ impl Session {
         Ok(())
     }
 
-    /// `writes`: the commands of the parts that run first.
+    /// Runs a statement whose `WITH` clause writes or whose subqueries lock rows. `writes` are the commands of the parts
+    /// that run before the main one.
     pub(super) async fn run_writable_cte(
         &self,
         bound: &Arc<Bound>,

@@ -37,56 +37,57 @@ pub struct StatementContext {
     pub info: Arc<SessionInfo>,
     pub settings: ShownSettings,
     pub session: nodedb_types::SessionId,
-    /// Recorded with its writes, in the WAL and in CDC events.
+    /// The actor that is recorded with the statement's writes, in the WAL and in CDC events.
     pub actor: nodedb_types::ActorId,
     pub deadline: Deadline,
     pub schema_versions: SchemaVersions,
     /// The version of the catalog that the statement was planned for.
     pub catalog_version: u64,
-    /// The changes of row policies that its plan knows.
+    /// The epoch of row policy changes that the statement's plan is based on.
     pub policies: Epoch,
-    /// Set when the statement broadcasts a query.
+    /// A flag that is set when the statement broadcasts a query to all cores.
     pub asked_all: Rc<Cell<bool>>,
-    /// Set inside a transaction.
+    /// The statement's command within its transaction. `None` outside of a transaction.
     pub command: Option<Command>,
     pub lock_timeouts: LockTimeouts,
-    /// How exact its nearest-neighbour searches are.
+    /// The accuracy that the statement's nearest-neighbour searches must have.
     pub accuracy: Accuracy,
     /// The isolation level for autocommit.
     pub isolation: Isolation,
     /// The table locks of a write outside of a transaction. They are held while any part of it runs.
     pub shared: Option<Rc<dyn Any>>,
-    /// Set for a statement that calls sequences.
+    /// The state of the statement's calls to sequence functions. `None` if it calls none.
     pub(crate) sequences: Option<Arc<Calls>>,
-    /// Set if the session serves calls of routines while the statement runs.
+    /// The channel for calling routines. Set if the session serves such calls while the statement runs.
     pub routines: Option<RoutineCalls>,
     /// The session's advisory locks.
     pub locks: Arc<SessionLocks>,
     /// The number of statements that this one is nested in.
     pub depth: u8,
-    /// What `pg_trigger_depth()` returns. As in PostgreSQL, a referential action counts as a trigger.
+    /// The value of `pg_trigger_depth()`. As in PostgreSQL, a referential action counts as a trigger.
     pub trigger_depth: usize,
 }
 
 impl StatementContext {
-    /// The command of a statement that must be in a transaction.
+    /// Returns the statement's command. Fails with an internal error if the statement is not in a transaction.
     pub(crate) fn require_command(&self) -> Result<&Command> {
         let command = self.command.as_ref();
         command.ok_or_else(|| Failure::internal("a nested statement has no transaction"))
     }
 
-    /// The role as which a nested statement calls routines (S2). `None` for a statement of the session.
+    /// The role under which a nested statement calls routines (S2). `None` for a top-level statement of the session.
     pub(crate) fn nested_role(&self) -> Option<nodedb_types::RoleId> {
         (self.depth > 0).then_some(self.info.role)
     }
 
-    /// Fails with 0A000 for a statement whose session does not serve calls.
+    /// Returns the channel for calling routines. Fails with 0A000 if the session does not serve calls for this statement.
     pub(crate) fn require_routines(&self) -> Result<&RoutineCalls> {
         let routines = self.routines.as_ref();
         routines.ok_or_else(|| Failure::unsupported("calling a routine in this statement"))
     }
 
-    /// The context with a new command if routines have run statements, so that it sees what they have written.
+    /// Returns a context that sees the writes of the routines called so far. It has a new command if they have run
+    /// statements, and is unchanged otherwise.
     pub(crate) fn after_routines(&self) -> Cow<'_, StatementContext> {
         match (&self.routines, &self.command) {
             (Some(routines), Some(command)) if routines.have_passed(command) => {
@@ -99,12 +100,13 @@ impl StatementContext {
         }
     }
 
-    /// The read set of its transaction, if that is serializable.
+    /// The read set of the statement's transaction. `None` unless the transaction is serializable.
     pub(crate) fn reads(&self) -> Option<&Reads> {
         self.command.as_ref()?.reads()
     }
 
-    /// Begins a read at the present snapshot; the guard keeps its versions readable.
+    /// Begins a read at the current snapshot. Returns the statement data for requests to the cores, and a guard that keeps
+    /// the snapshot's row versions readable.
     pub fn snapshot(
         &self,
     ) -> (
@@ -132,7 +134,8 @@ impl StatementContext {
         (statement, guard)
     }
 
-    /// A statement that writes by key: it reads the newest versions, so it holds no snapshot.
+    /// Builds the statement data for requests that write by key. Such a write reads the newest row versions, so it holds no
+    /// snapshot.
     pub(crate) fn write_statement(&self) -> Arc<Statement> {
         self.worker.statement(
             self.session,
@@ -144,7 +147,8 @@ impl StatementContext {
         )
     }
 
-    /// A statement that writes within its transaction, and looks at what that has read.
+    /// Builds the statement data for requests that write inside a transaction. It carries the transaction's snapshot if the
+    /// transaction keeps one, and the current time otherwise.
     pub(crate) fn within_statement(&self) -> Arc<Statement> {
         let transaction_ref = self.command.as_ref().map(|command| match &self.routines {
             Some(routines) if routines.have_passed(command) => command.renumbered(),
@@ -184,7 +188,8 @@ impl StatementContext {
         changes.has_changed(self.policies, self.tables())
     }
 
-    /// Fails with 40001 (retry) at once where [`StatementContext::snapshot`] would let the cores fail later.
+    /// Fails with 40001 (retry) if row policies have changed since the statement was planned. With
+    /// [`StatementContext::snapshot`] alone, the cores would report this only later.
     pub(crate) fn check_policies(&self) -> Result<()> {
         let message = "the row policies have changed since the statement was planned";
         match self.has_old_policies() {
@@ -193,7 +198,7 @@ impl StatementContext {
         }
     }
 
-    /// Whether one of the collections has another schema version or other row policies by now.
+    /// Whether the schema version or the row policies of one of the statement's collections have changed since planning.
     pub(crate) fn stale(&self) -> bool {
         if self.has_old_policies() {
             return true;

@@ -10,7 +10,7 @@ use super::StatementContext;
 use crate::catalog::Snapshot;
 use crate::node::statistics::{DatabaseCounters, TableCounters};
 
-/// What is counted of a write, which consumes its plan.
+/// The facts about a write that the table statistics need. They are copied from the plan, because the write consumes it.
 #[derive(Clone, Copy)]
 pub(crate) struct CountedWrite {
     table: CollectionId,
@@ -66,7 +66,7 @@ impl StatementContext {
         self.count(table, |counters, _| counters.key_lookups.add(1));
     }
 
-    /// A query that uses no index is a sequential scan.
+    /// Counts a query in the statistics of its table and indexes. A query that uses no index counts as a sequential scan.
     pub(crate) fn count_scan(&self, query: &SetQuery) {
         let exists = |id: IndexId| {
             self.counted_catalog()
@@ -98,8 +98,8 @@ impl StatementContext {
         });
     }
 
-    /// Cores report only how many rows have changed. So those of an upsert count as inserted, and those of a `MERGE` as
-    /// updated.
+    /// Counts the changed rows of a write in the statistics. Cores report only their total, so the rows of an upsert count
+    /// as inserted, and those of a `MERGE` as updated.
     pub(crate) fn count_write(&self, write: CountedWrite, rows: u64) {
         self.count(write.table, |table, database| {
             table.key_lookups.add(write.is_by_key.into());

@@ -17,18 +17,19 @@ use super::{Command, StatementContext, Transaction};
 
 /// A queued check of one constraint.
 pub trait DeferredCheck {
-    /// Whether it reads or checks rows of this table.
+    /// Whether the check reads or verifies rows of this table.
     fn concerns(&self, table: CollectionId) -> bool;
 
-    /// About how much memory it takes, bytes.
+    /// The approximate memory of the queued check, in bytes.
     fn bytes(&self) -> usize;
 
-    /// Whether it is a trigger, which needs the call channel.
+    /// Whether the check is a trigger, and so needs the channel for calling routines.
     fn calls_routine(&self) -> bool {
         false
     }
 
-    /// Runs the check. Returns false without running it if the constraint is still deferred, unless `is_commit`.
+    /// Runs the check and returns true. If the constraint is still deferred and `is_commit` is false, returns false without
+    /// running it.
     fn run<'a>(
         &'a self,
         context: &'a StatementContext,
@@ -58,9 +59,9 @@ struct Entry {
 /// The deferred checks of a transaction.
 #[derive(Default)]
 pub struct Deferred {
-    /// Its writes of tables in sync, which pulls look at when it has ended.
+    /// The transaction's writes to synced tables. Pulls look at these keys after the transaction has ended.
     pub(super) synced: RefCell<Option<crate::node::sync::Writing>>,
-    /// The innermost running trigger, if it is one of a subscribed table.
+    /// The innermost running trigger, if it belongs to a subscribed table.
     pub(crate) firing: RefCell<Option<nodedb_sync::Trigger>>,
     pub(crate) replay: super::replay::Replay,
     entries: RefCell<Vec<Entry>>,
@@ -71,7 +72,7 @@ pub struct Deferred {
     running: Rc<()>,
     /// The tables with async triggers that it has written, each with the first statement that did.
     async_writes: RefCell<Vec<(CommandNumber, CollectionId)>>,
-    /// They are written at the commit.
+    /// The topic messages that the transaction has published. They are written at the commit.
     pub messages: super::messages::Messages,
 }
 
@@ -90,7 +91,7 @@ impl Deferred {
         Ok(memory)
     }
 
-    /// Queues a check for the statement with this number. Fails with 53200.
+    /// Queues a check on behalf of the statement with the number `command`. Fails with 53200 if memory is short.
     pub(crate) fn push(
         &self,
         context: &StatementContext,
@@ -115,7 +116,8 @@ impl Deferred {
             .any(|entry| entry.passed_in.is_none() && entry.check.calls_routine())
     }
 
-    /// `SET CONSTRAINTS` as the statement with this number. No names mean all constraints. Fails with 53200.
+    /// Records a `SET CONSTRAINTS` by the statement with the number `command`. An empty `names` means all constraints.
+    /// Fails with 53200 if memory is short.
     pub(crate) fn set_mode(
         &self,
         context: &StatementContext,
@@ -151,7 +153,8 @@ impl Deferred {
         }
     }
 
-    /// Undoes the statements from this number on: removes their checks, and makes those that passed in them due again.
+    /// Rolls back the statements numbered `from` and later. Removes the checks that they queued, and marks the checks that
+    /// passed during them as pending again.
     pub(super) fn undo(&self, from: CommandNumber) {
         let mut entries = self.entries.borrow_mut();
         entries.retain(|entry| entry.command < from);
@@ -182,7 +185,7 @@ impl Deferred {
             .any(|(_, id)| *id == table)
     }
 
-    /// For the rows that a rewrite has copied, which have no events.
+    /// Forgets the writes noted for a table. Used after a rewrite, whose copied rows produce no events for async triggers.
     pub(crate) fn forget_writes(&self, table: CollectionId) {
         self.async_writes
             .borrow_mut()
@@ -205,7 +208,7 @@ impl Deferred {
 }
 
 impl Transaction {
-    /// See [`Deferred::check_settled`].
+    /// Fails with 55006 while a deferred check of the table's rows is pending. See [`Deferred::check_settled`].
     pub fn check_settled(&self, id: CollectionId) -> Result<()> {
         match self.catalog().collection_by_id(id) {
             Some(table) => self.deferred.check_settled(table),
@@ -225,7 +228,8 @@ pub(super) async fn check_all(
     run_due(&context, &command, true).await
 }
 
-/// Runs the checks that are no longer deferred, or all of them at the commit. That includes the checks that they queue.
+/// Runs the queued checks that are no longer deferred, or all of them at the commit. Checks that are queued meanwhile are
+/// included.
 pub(crate) async fn run_due(
     context: &StatementContext,
     command: &Command,

@@ -40,7 +40,8 @@ impl Messages {
         self.queued.borrow().is_empty()
     }
 
-    /// Fails with 53200 if all messages take more memory than a statement may.
+    /// Queues a message for a topic. Fails with 53200 if the queued messages together exceed the memory limit of a
+    /// statement.
     pub(crate) fn push(
         &self,
         account: &Arc<MemoryAccount>,
@@ -69,7 +70,7 @@ impl Messages {
         }
     }
 
-    /// Empties the queue. Returns each topic with its messages in their order, by ascending id.
+    /// Empties the queue. Returns the topics in ascending order of id, each with its messages in the order of publication.
     pub(crate) fn take(&self) -> Vec<(CollectionId, Vec<Message>)> {
         let mut topics = std::collections::BTreeMap::<_, Vec<_>>::new();
         for queued in self.queued.take() {
@@ -79,7 +80,7 @@ impl Messages {
         topics.into_iter().collect()
     }
 
-    /// Wakes the readers of these topics, after the commit.
+    /// Wakes the readers of the topics that the transaction has written to. Called after the commit.
     pub(super) fn announce(&self, wakeups: &Wakeups) {
         self.written
             .take()

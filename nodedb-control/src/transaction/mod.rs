@@ -60,9 +60,9 @@ const DEADLOCK_AFTER_NS: u64 = 100_000_000;
 /// How long statements wait for locks.
 #[derive(Clone, Copy, Debug)]
 pub struct LockTimeouts {
-    /// After this time, a wait fails with 55P03.
+    /// The time after which a lock wait fails with 55P03, in nanoseconds.
     pub lock_timeout_ns: Option<u64>,
-    /// After this time, a wait checks for a deadlock. `None`: never.
+    /// The time after which a lock wait checks for a deadlock, in nanoseconds. `None` disables the check.
     pub deadlock_after_ns: Option<u64>,
 }
 
@@ -86,7 +86,7 @@ pub struct Transaction {
     pub id: TxnId,
     worker: Rc<Worker>,
     isolation: Cell<Isolation>,
-    /// Rows are locked by core and key. Set for a statement that runs again after a deadlock.
+    /// If true, rows are locked in the order of their cores and keys. Set for a statement that is retried after a deadlock.
     pub(crate) sorts_locks: Cell<bool>,
     /// The snapshot of all statements, from the first one on. READ COMMITTED has none.
     snapshot: RefCell<Option<SnapshotGuard>>,
@@ -101,7 +101,7 @@ pub struct Transaction {
     shards: RefCell<BTreeSet<ShardId>>,
     /// Rows that were written, some more than once.
     written: Cell<u64>,
-    /// `now()` of all its statements, microseconds since 1970.
+    /// The value of `now()` in all statements of the transaction, in microseconds since 1970.
     pub now_us: i64,
     pub schema: Pending,
     pub deferred: Deferred,
@@ -129,7 +129,7 @@ pub struct Command {
     snapshot: Option<SnapshotGuard>,
 }
 
-/// Keeps what a statement sees for as long as its rows are read.
+/// A guard that keeps the row versions that a statement sees, for as long as its rows are being read.
 pub struct Cursor {
     reading: Rc<RefCell<BTreeMap<CommandNumber, u32>>>,
     lost: Rc<RefCell<Vec<(CommandNumber, CommandNumber)>>>,
@@ -137,7 +137,7 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    /// Fails with 34000 once its statement was taken back, or the transaction has ended.
+    /// Fails with 34000 if the cursor's statement was rolled back, or the transaction has ended.
     pub fn check(&self) -> Result<()> {
         let lost = self.lost.borrow();
         let is_lost = |(from, to): &(_, _)| (*from..=*to).contains(&self.command);
@@ -190,7 +190,7 @@ impl Transaction {
         })
     }
 
-    /// A transaction block of a session, whose read set is charged to `account`.
+    /// Begins a session's transaction block. The memory of its read set is charged to `account`.
     pub fn block(
         worker: &Rc<Worker>,
         isolation: Isolation,
@@ -201,7 +201,7 @@ impl Transaction {
         transaction
     }
 
-    /// The catalog as its statements see it.
+    /// The catalog as the transaction sees it, including its own schema changes.
     pub fn catalog(&self) -> Arc<Snapshot> {
         self.schema
             .catalog(&self.worker.catalog, &self.worker.node.clock)
@@ -215,7 +215,7 @@ impl Transaction {
         }
     }
 
-    /// Keeps routines from changing the definition of these tables until the result is dropped.
+    /// Marks tables as in use, so that routines cannot change their definitions until the returned value is dropped.
     #[must_use]
     pub(crate) fn use_tables(
         &self,
@@ -228,7 +228,7 @@ impl Transaction {
         tables
     }
 
-    /// Whether a statement that waits for a routine reads or writes a table.
+    /// Whether a statement that is waiting for a routine to return has any table in use.
     pub(crate) fn has_tables_in_use(&self) -> bool {
         let all = self.in_use.borrow();
         all.iter()
@@ -266,19 +266,20 @@ impl Transaction {
         self.relations.borrow_mut().push((command, held));
     }
 
-    /// Keeps advisory locks that its last statement has taken.
+    /// Takes over the transaction-level advisory locks that the last statement has acquired.
     pub fn keep_advisory(&self, locks: Vec<advisory::Held>) {
         let last = self.last.get();
         let locks = locks.into_iter().map(|held| (last, held));
         self.advisory.borrow_mut().extend(locks);
     }
 
-    /// It has written a row of the audit log, which is to be sealed after the commit.
+    /// Records that the transaction has written a row of the audit log, which must be sealed after the commit.
     pub fn note_audited(&self) {
         self.is_audited.set(true);
     }
 
-    /// It has written these keys of a table in sync. Pulls look at them again when it has ended.
+    /// Records that the transaction has written these keys of a synced table. Pulls look at them again after the
+    /// transaction has ended.
     pub(crate) fn note_synced(&self, table: CollectionId, keys: sync::Keys) {
         let mut synced = self.deferred.synced.borrow_mut();
         let writing =
@@ -294,12 +295,12 @@ impl Transaction {
         self.isolation.get()
     }
 
-    /// The number of its last statement; 0 before the first.
+    /// The number of the transaction's latest statement; 0 before the first.
     pub fn last_command(&self) -> CommandNumber {
         self.last.get()
     }
 
-    /// Fails with 25001 once a statement has run, and after a savepoint.
+    /// Changes the isolation level. Fails with 25001 if a statement has already run or a savepoint is set.
     pub fn set_isolation(&self, isolation: Isolation) -> Result<()> {
         let isolation = isolation.effective();
         let rule = match isolation == self.isolation() {
@@ -314,7 +315,7 @@ impl Transaction {
         Err(Failure::new(SqlState::ActiveTransaction, message))
     }
 
-    /// Begins its next statement.
+    /// Begins the next statement of the transaction.
     pub fn command(self: &Rc<Self>, lock_timeouts: LockTimeouts) -> Command {
         let command = self.last.get() + 1;
         self.last.set(command);
@@ -339,7 +340,7 @@ impl Transaction {
         }
     }
 
-    /// Keeps what the statement of this number sees until the result is dropped.
+    /// Returns a guard that keeps the row versions that the statement with the number `command` sees, until it is dropped.
     pub(crate) fn cursor_at(&self, command: CommandNumber) -> Cursor {
         *self.reading.borrow_mut().entry(command).or_insert(0) += 1;
         Cursor {
@@ -349,7 +350,8 @@ impl Transaction {
         }
     }
 
-    /// Where a statement reads.
+    /// Returns the MVCC snapshot for a statement: a new one at `READ COMMITTED`, and the transaction's single snapshot
+    /// otherwise.
     pub fn snapshot(&self) -> SnapshotGuard {
         if self.isolation() == Isolation::ReadCommitted {
             return self.worker.slot.acquire();
@@ -359,7 +361,8 @@ impl Transaction {
         guard.clone()
     }
 
-    /// Fails with 40001 when one of the collections got its rows since the snapshot that it keeps.
+    /// Fails with 40001 if a schema change has filled one of the collections after the transaction's snapshot was taken.
+    /// Never fails at `READ COMMITTED`.
     pub fn check_filled(&self, schema_versions: &[(CollectionId, SchemaVersion)]) -> Result<()> {
         if self.isolation() == Isolation::ReadCommitted {
             return Ok(());
@@ -381,12 +384,12 @@ impl Transaction {
             .without_retry())
     }
 
-    /// Rows of this shard are about to be locked.
+    /// Records that the transaction is about to lock rows of this shard.
     pub(super) fn enter(&self, shard: ShardId) {
         self.shards.borrow_mut().insert(shard);
     }
 
-    /// Rows of this shard are about to be written.
+    /// Records that the transaction is about to write rows of this shard.
     pub(super) fn write(&self, shard: ShardId) {
         self.enter(shard);
         self.written.set(self.written.get() + 1);
@@ -412,14 +415,14 @@ impl Transaction {
             })
     }
 
-    /// Forgets a savepoint and those after it; what was done since stays.
+    /// Releases a savepoint and all later savepoints. The changes made since are kept.
     pub fn release(&self, name: &str) -> Result<()> {
         let at = self.find(name)?;
         self.savepoints.borrow_mut().truncate(at);
         Ok(())
     }
 
-    /// Undoes everything since the savepoint, which stays. Returns the number of the first statement after it.
+    /// Rolls back to a savepoint, and keeps the savepoint. Returns the number of the first statement after it.
     pub async fn roll_back_to(&self, name: &str) -> Result<CommandNumber> {
         let at = self.find(name)?;
         let from = {
@@ -450,8 +453,8 @@ impl Transaction {
         self.worker.dispatcher.owners(shards.iter().copied())
     }
 
-    /// Takes back the statements from that of `point` on. Only a savepoint or a [`Cursor`] makes the cores keep the row
-    /// versions from before a statement, so `point` must have been made before the statement wrote.
+    /// Rolls back the statement of `point` and all later statements. `point` must have been created before that statement
+    /// wrote, because the cores keep earlier row versions only for a savepoint or a [`Cursor`].
     pub(crate) async fn undo(&self, point: &Cursor, keeps_locks: bool) -> Result<()> {
         self.undo_from(point.command, keeps_locks).await
     }
@@ -496,7 +499,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// Makes all of it durable and visible, or nothing. `context`: of the statement that ends it.
+    /// Commits the transaction: all its writes become durable and visible, or none does. `context` is that of the statement
+    /// that commits.
     pub async fn commit(self: &Rc<Self>, context: &StatementContext) -> Result<()> {
         self.end_cursors();
         if !self.deferred.messages.is_empty() {
@@ -619,7 +623,7 @@ impl Transaction {
         })
     }
 
-    /// Ends it without an effect.
+    /// Rolls the transaction back.
     pub async fn roll_back(&self) {
         if let Some(end) = self.abort() {
             Box::pin(end).await;
@@ -647,7 +651,7 @@ impl Transaction {
 }
 
 impl Transaction {
-    /// The same, without waiting for it.
+    /// Rolls the transaction back in a background task, without waiting for the result.
     pub fn abort_later(&self) {
         if let Some(end) = self.abort() {
             self.worker.runtime.spawn(Box::pin(end));
@@ -683,38 +687,40 @@ async fn abort(worker: Rc<Worker>, txn: TxnId, cores: Vec<CoreId>, steps: Vec<Le
 }
 
 impl Command {
-    /// Keeps what it sees until the result is dropped.
+    /// Returns a guard that keeps the row versions that this command sees, until it is dropped.
     pub fn cursor(&self) -> Cursor {
         self.transaction.cursor_at(self.transaction_ref.command)
     }
 
-    /// What it has read, where that matters.
+    /// The read set in which the command records its reads. `None` unless the transaction is serializable, and also for a
+    /// command that reads the latest committed data.
     pub fn reads(&self) -> Option<&Reads> {
         let is_serializable = self.transaction.isolation() == Isolation::Serializable;
         (is_serializable && !self.is_newest).then_some(&self.transaction.reads)
     }
 
-    /// Whether the rows that it sees satisfy the foreign keys. An older snapshot may be from before a key was added, or
-    /// have rows that refer to one that the transaction has deleted. Its own writes may not be checked yet.
+    /// Whether the rows that the command sees are sure to satisfy the foreign keys. An older snapshot may predate a foreign
+    /// key, or contain rows that reference a row that the transaction has deleted. The transaction's own writes may not be
+    /// checked yet.
     pub(crate) fn sees_foreign_keys_hold(&self) -> bool {
         self.snapshot.is_none()
             && self.transaction.isolation() == Isolation::ReadCommitted
             && self.transaction.relations.borrow().is_empty()
     }
 
-    /// The same command, reading what is committed by now.
+    /// Returns this command, changed to read the latest committed data at any isolation level.
     pub(crate) fn at_newest(mut self) -> Command {
         self.is_newest = true;
         self
     }
 
-    /// The same for a statement of several parts: each reads what the first one does.
+    /// Returns this command with its snapshot fixed, so that all parts of a statement read at the same snapshot.
     pub(super) fn at_one_snapshot(mut self) -> Command {
         self.snapshot = Some(self.snapshot());
         self
     }
 
-    /// Where it reads.
+    /// Returns the MVCC snapshot at which the command reads.
     pub fn snapshot(&self) -> SnapshotGuard {
         match &self.snapshot {
             Some(snapshot) => snapshot.clone(),
@@ -723,8 +729,8 @@ impl Command {
         }
     }
 
-    /// Fails with 40001 when a transaction that reads at one snapshot is about to change a row that it
-    /// does not see.
+    /// Fails with 40001 if the transaction keeps one snapshot and is about to change a row version that is newer than that
+    /// snapshot.
     pub(super) fn check_seen(&self, rows: &[StagedRow]) -> Result<()> {
         if !self.is_newest || !self.transaction_ref.keeps_snapshot {
             return Ok(());
@@ -740,9 +746,9 @@ impl Command {
         }
     }
 
-    /// The error for a key that another transaction has inserted since the snapshot. It is 40001 where 23505 would
-    /// contradict what the statement says or the transaction has seen: the statement has an `ON CONFLICT` on one of
-    /// `arbiters`, or a serializable transaction has read the table without that row.
+    /// Chooses the error for a duplicate key that another transaction has inserted since the snapshot. Returns 40001
+    /// instead of 23505 if the statement has an `ON CONFLICT` on one of `arbiters`, or if a serializable transaction has
+    /// read the table without seeing that row. In those cases 23505 would be a contradiction.
     pub(super) fn unseen_duplicate(&self, failure: Failure, arbiters: &[String]) -> Failure {
         let object = failure.object();
         let is_arbiter = object
@@ -761,7 +767,7 @@ impl Command {
         }
     }
 
-    /// The same, reading at this snapshot.
+    /// Returns this command, changed to read at `snapshot`.
     pub(crate) fn at(mut self, snapshot: SnapshotGuard) -> Command {
         self.snapshot = Some(snapshot);
         self
@@ -782,13 +788,13 @@ impl Command {
         }
     }
 
-    /// The statement that runs in its place, at a new snapshot.
+    /// Begins a new command of the same transaction to take this one's place, at a new snapshot.
     pub(crate) fn again(&self) -> Command {
         self.transaction.command(self.lock_timeouts)
     }
 }
 
-/// The 40001 for a row that has changed since the snapshot of the transaction.
+/// The 40001 error for a row that has changed since the snapshot of the transaction.
 pub(crate) fn changed_meanwhile() -> Failure {
     Failure::new(
         SqlState::SerializationFailure,

@@ -17,7 +17,7 @@ use nodedb_types::{CommitTs, Failure, Result, SessionId, SqlState};
 
 use crate::node::notifications::{Listener, Notification, Publication, Subscription, Ticket};
 
-/// Fails with 22023 unless the channel and the payload are valid.
+/// Creates a notification. Fails with 22023 if the channel name or the payload is invalid.
 pub fn notification(channel: &str, payload: &str) -> Result<Arc<Notification>> {
     let message = if channel.is_empty() {
         "channel name cannot be empty"
@@ -80,7 +80,8 @@ fn too_many() -> Failure {
     Failure::new(SqlState::ProgramLimitExceeded, message).with_detail(detail)
 }
 
-/// What a transaction has queued. Most have nothing, and pay for one pointer.
+/// The notifications and `LISTEN` changes that a transaction has queued for its commit. It is boxed, so the usual empty
+/// outbox costs only one pointer.
 #[derive(Default)]
 pub struct Outbox(RefCell<Option<Box<Queued>>>);
 
@@ -95,7 +96,8 @@ impl Outbox {
         self.0.borrow().is_none()
     }
 
-    /// `command` must not be lower than that of an earlier call. Fails with 54000 beyond the limit, and with 53200.
+    /// Queues notifications for the commit. `command` must not be lower than in an earlier call. Fails with 54000 beyond
+    /// the limit for notifications, and with 53200 if memory is short.
     pub fn notify(
         &self,
         command: CommandNumber,
@@ -112,7 +114,7 @@ impl Outbox {
         })
     }
 
-    /// Fails with 54000 if the session could have too many channels.
+    /// Queues a `LISTEN` or `UNLISTEN` for the commit. Fails with 54000 if the session could end up with too many channels.
     pub fn subscribe(
         &self,
         command: CommandNumber,
@@ -132,7 +134,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// Forgets what the commands from this number on have queued.
+    /// Discards everything that the commands numbered `from` and later have queued.
     pub(super) fn undo(&self, from: CommandNumber) {
         let mut queued = self.0.borrow_mut();
         let Some(queued) = queued.as_mut() else {
@@ -151,7 +153,8 @@ impl Outbox {
         }
     }
 
-    /// Publishes all of it for a transaction that has committed, and waits until the listeners have it.
+    /// Publishes the queued notifications and subscriptions of a committed transaction, and waits until the listeners have
+    /// received them.
     pub(super) async fn publish(
         &self,
         ticket: Ticket<'_>,
@@ -175,8 +178,8 @@ impl Outbox {
     }
 }
 
-/// The calls of `pg_notify` in one statement, which any thread may make. They join the transaction when the statement
-/// has succeeded. `None`: the statement is of a kind that does not send them.
+/// The notifications from the `pg_notify` calls of one statement, which may come from any thread. They are added to the
+/// transaction when the statement succeeds. Holds `None` if this kind of statement cannot send notifications.
 #[derive(Default)]
 pub struct StatementNotifications(Mutex<Option<Distinct>>);
 
@@ -203,7 +206,7 @@ impl StatementNotifications {
         }
     }
 
-    /// Those that were added since the last call.
+    /// Removes and returns the notifications that were added since the last call.
     pub fn take(&self) -> Vec<Arc<Notification>> {
         self.lock().as_mut().map_or_else(Vec::new, Distinct::take)
     }

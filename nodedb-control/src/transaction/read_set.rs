@@ -74,7 +74,8 @@ impl All {
 }
 
 impl Reads {
-    /// Charges the reads from now on. Those that do not fit count as reads of whole collections.
+    /// Charges the memory of further reads to `account`. A read that does not fit is recorded as a read of its whole
+    /// collection.
     pub fn charge_to(&self, account: Arc<MemoryAccount>) {
         let mut all = self.0.borrow_mut();
         all.memory = Some(Charge::new(account.clone()));
@@ -110,7 +111,7 @@ impl Reads {
         }
     }
 
-    /// Whether any read was of this collection.
+    /// Whether the transaction has read anything from this collection.
     pub fn has_read(&self, collection: CollectionId) -> bool {
         let all = self.0.borrow();
         all.whole.contains(&collection)
@@ -126,7 +127,7 @@ impl Reads {
         all.sets.retain(|query| query.collection != collection);
     }
 
-    /// Counts a whole collection as read in place of each query that used an index which no longer exists.
+    /// Replaces each recorded query that used a dropped index by a read of its whole collection.
     pub fn widen_without(&self, is_gone: impl Fn(IndexId) -> bool) {
         let all = &mut *self.0.borrow_mut();
         let is_lost =
@@ -137,7 +138,8 @@ impl Reads {
         all.whole.extend(lost.map(|query| query.collection));
     }
 
-    /// The same for each query of a collection whose new columns were rolled back.
+    /// Replaces the recorded queries on a collection by a read of the whole collection. Used when new columns of the
+    /// collection were rolled back.
     pub fn widen(&self, collection: CollectionId) {
         let all = &mut *self.0.borrow_mut();
         let lost = all
@@ -146,7 +148,7 @@ impl Reads {
         all.whole.extend(lost.map(|query| query.collection));
     }
 
-    /// All of it as sets of rows. `shards`: of the data directory.
+    /// Empties the read set and returns it as set queries. `shards` is the number of shards in the data directory.
     pub fn take(&self, shards: u16) -> Vec<Arc<SetQuery>> {
         let all = self.0.take();
         let whole = all.whole.into_iter();

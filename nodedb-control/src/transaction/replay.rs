@@ -16,20 +16,22 @@ type Steps = Vec<(CommandNumber, Option<RowWrite>)>;
 
 #[derive(Default)]
 pub(crate) struct Replay {
-    /// The replica's id. It is also the writer of all that cascades and triggers change.
+    /// The id of the replica whose changes are applied. It also counts as the writer of the rows that cascades and triggers
+    /// change.
     pub replica: RefCell<Option<String>>,
     pub is_relaxed: Cell<bool>,
     postponed: RefCell<BTreeMap<Entry, Steps>>,
 }
 
 impl Replay {
-    /// Keeps the insert of an entry for the end of a relaxed replay.
+    /// Postpones the insert of a unique index entry to the end of a relaxed replay, when constraints are checked.
     pub fn postpone(&self, command: CommandNumber, entry: Entry, insert: RowWrite) {
         let mut all = self.postponed.borrow_mut();
         all.entry(entry).or_default().push((command, Some(insert)));
     }
 
-    /// Removes an entry if its insert is postponed. Returns false if the index has it.
+    /// Cancels the postponed insert of a unique index entry. Returns false if none is postponed, which means that the entry
+    /// is in the index.
     pub fn withdraw(&self, command: CommandNumber, entry: impl FnOnce() -> Entry) -> bool {
         if !self.is_relaxed.get() {
             return false;
@@ -54,7 +56,7 @@ impl Replay {
         all
     }
 
-    /// Undoes the statements from this number on.
+    /// Rolls back the postponed index changes of the statements numbered `from` and later.
     pub(super) fn undo(&self, from: CommandNumber) {
         self.postponed.borrow_mut().retain(|_, steps| {
             steps.retain(|(command, _)| *command < from);

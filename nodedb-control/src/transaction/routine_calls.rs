@@ -22,38 +22,38 @@ use super::{Command, Cursor};
 /// One call of a routine.
 pub struct Invocation {
     pub callee: Arc<Callee>,
-    /// One for each input parameter, of its actual type.
+    /// The arguments: one value for each input parameter, of the parameter's actual type.
     pub arguments: Vec<Value>,
     pub trigger: Option<TriggerData>,
-    /// The role that was current when the call was caused, such as the table's owner in a referential action. `None`:
-    /// the session's.
+    /// The role that was current when the call was caused, such as the table's owner in a referential action. `None` means
+    /// the session's role.
     pub role: Option<RoleId>,
 }
 
-/// Why a trigger's function is called.
+/// The event for which a trigger function is called, with its table and rows.
 #[derive(Clone)]
 pub struct TriggerData {
     pub definition: Arc<Trigger>,
     pub table: Arc<Collection>,
     pub event: Event,
-    /// What `pg_trigger_depth()` returns in the function.
+    /// The value of `pg_trigger_depth()` inside the trigger function.
     pub depth: usize,
-    /// One value for each column of the table, hidden ones included.
+    /// The `OLD` row, with one value for each column of the table, including hidden columns.
     pub old: Option<Vec<Value>>,
     pub new: Option<Vec<Value>>,
     pub tables: Vec<TransitionTable>,
 }
 
-/// The old or new rows of a statement, which a trigger's function reads by this name.
+/// A transition table: the old or new rows of a statement, which a trigger function reads under a name.
 #[derive(Clone)]
 pub struct TransitionTable {
     pub name: Arc<str>,
-    /// An array of the table's row type.
+    /// The rows, as an array of the table's row type.
     pub rows: Arc<Value>,
 }
 
 impl TransitionTable {
-    /// Each row has a value for each column of the table, hidden ones included.
+    /// Creates a transition table. Each of `rows` has a value for every column of `table`, including hidden columns.
     pub fn new(
         name: &str,
         table: &Collection,
@@ -75,18 +75,18 @@ impl TransitionTable {
     }
 }
 
-/// The result of one call.
+/// The result of one call of a routine.
 pub enum Returned {
     Value(Value),
     Set(Vec<Value>),
-    /// A set whose rows a task sends as they are asked for.
+    /// A set of rows that a task produces on demand.
     Pieces(Pieces),
     /// The row that a trigger's function has returned, with a value for each column of the table.
     Trigger(Option<Vec<Value>>),
 }
 
 impl Returned {
-    /// About how much memory it takes, bytes.
+    /// The approximate memory of the result, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let values = match self {
             Returned::Value(value) => std::slice::from_ref(value),
@@ -101,26 +101,26 @@ impl Returned {
     }
 }
 
-/// Calls to be made in order, and where their results go.
+/// A request to the session to call routines in order, with the channel for their results.
 pub(crate) struct Request {
     pub calls: Vec<Invocation>,
     pub answer: oneshot::Sender<Result<Vec<Returned>>>,
 }
 
-/// The session's end of the channel.
+/// The session's end of the channel through which a statement calls routines.
 pub(crate) struct Requests {
     pub queue: mpsc::Receiver<Request>,
     pub shared: Rc<Shared>,
 }
 
-/// The statement's end of the channel.
+/// The statement's end of the channel through which it asks its session to call routines.
 #[derive(Clone)]
 pub struct RoutineCalls {
     port: Arc<Port>,
     shared: Rc<Shared>,
 }
 
-/// What both ends know of command numbers.
+/// The state that a statement and its session share about routine calls, mainly command numbers.
 #[derive(Default)]
 pub(crate) struct Shared {
     /// The command under which the statement reads now. What it sees is kept while routines write.
@@ -236,7 +236,7 @@ impl RoutineCalls {
         returned.ok_or_else(|| Failure::internal("a call without a result"))
     }
 
-    /// For the expressions of a statement. `role`: see [`Invocation::role`].
+    /// Returns the port through which a statement's expressions call routines. For `role`, see [`Invocation::role`].
     pub(crate) fn port(&self, role: Option<RoleId>) -> Arc<dyn Routines> {
         if role.is_none() {
             return self.port.clone();
@@ -245,7 +245,8 @@ impl RoutineCalls {
         Arc::new(Port { sender, role })
     }
 
-    /// From now on the statement reads as this command. So do the functions that it calls, unless they are volatile.
+    /// Sets the command under which the statement reads from now on. The non-volatile functions that it calls read under
+    /// the same command.
     pub(crate) fn read_as(&self, command: Command) {
         let cursor = command.cursor();
         self.shared.reading.replace(Some((command, cursor)));

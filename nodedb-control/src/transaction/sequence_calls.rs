@@ -26,7 +26,7 @@ use crate::persist::sequence;
 
 type Rows = LocalBoxStream<'static, Result<RecordBatch>>;
 
-/// What `currval` and `lastval` give in a session.
+/// The sequence values that a session remembers for `currval` and `lastval`.
 #[derive(Default, Debug)]
 pub struct Remembered(Mutex<Last>);
 
@@ -43,7 +43,7 @@ impl Remembered {
         last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `DISCARD SEQUENCES`.
+    /// Forgets the values for `currval` and `lastval`, as `DISCARD SEQUENCES` does.
     pub fn forget(&self) {
         *self.lock() = Last::default();
     }
@@ -62,14 +62,14 @@ struct Use {
     remembered: Option<i64>,
 }
 
-/// What a statement's transaction and session may do.
+/// The access mode of a statement, as its transaction and its session allow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
     ReadWrite,
     ReadOnly,
     /// Read-only, and without locks and notifications: on a follower these would not reach the leader's sessions.
     FollowerReads,
-    /// The same, because the session may have no effect on others.
+    /// Read-only, and without locks and notifications, because the session must have no effect on other sessions.
     Confined,
 }
 
@@ -78,7 +78,7 @@ impl Mode {
         matches!(self, Mode::ReadWrite | Mode::ReadOnly)
     }
 
-    /// 25006 for what would reach other sessions. `what`: the command.
+    /// The 25006 error for a command that would affect other sessions, which this mode forbids. `what` names the command.
     pub fn refusal(self, what: &str) -> Failure {
         let session = match self {
             Mode::FollowerReads => "a session with follower_reads",
@@ -91,7 +91,7 @@ impl Mode {
     }
 }
 
-/// The sequences of the node, as one statement uses them.
+/// The state of one statement's calls to sequence, advisory lock and notification functions.
 pub struct Calls {
     catalog: Arc<Snapshot>,
     session: Arc<Remembered>,
@@ -234,7 +234,8 @@ impl Calls {
         self.lock().iter().any(|used| used.is_set)
     }
 
-    /// Returns the values that the statement has taken, unless another has taken more since. Called before a retry.
+    /// Gives the sequence values that the statement has taken back to their sequences, unless another statement has taken
+    /// more since. Called before a retry.
     pub fn give_back(&self) {
         self.locks.begin_again();
         self.notifications.take();
@@ -251,7 +252,7 @@ impl Calls {
         }
     }
 
-    /// Delays each batch of a read until its values are reserved.
+    /// Wraps the rows of a query, so that each batch is delayed until its sequence values are reserved on disk.
     pub fn before(self: Arc<Self>, rows: Rows, worker: Rc<Worker>) -> Rows {
         let wait_reserved = move |batch| {
             let (calls, worker) = (self.clone(), worker.clone());
@@ -260,7 +261,7 @@ impl Calls {
         rows.and_then(wait_reserved).boxed_local()
     }
 
-    /// Waits until the values that the statement has taken are reserved on disk. No client may see them earlier.
+    /// Waits until the sequence values that the statement has taken are reserved on disk. No client may see them earlier.
     pub async fn wait_reserved(&self, worker: &Rc<Worker>) -> Result<()> {
         if self.is_trial {
             return Ok(());

@@ -24,7 +24,7 @@ use crate::dispatch::Dispatcher;
 use crate::dispatch::collect::Vote;
 use crate::dispatch::route::into_requests;
 
-/// What a staged row takes of a chunk.
+/// The approximate size of a staged row in a request to a core, in bytes.
 pub(crate) fn staged_bytes(row: &StagedRow) -> usize {
     let expected = match row.expected {
         Expected::Absent => 0,
@@ -46,7 +46,7 @@ struct TwoPhaseCommit {
     last_decides: bool,
 }
 
-/// Commits a statement's rows.
+/// Stages the rows of an autocommit statement on their cores and commits them with two-phase commit.
 pub(crate) async fn commit(
     context: StatementContext,
     collection: CollectionId,
@@ -63,9 +63,9 @@ pub(crate) async fn commit(
     }
 }
 
-/// Commits an open transaction, whose rows the cores have. `shards`: ascending. `check`: what a
-/// serializable one has read. `is_small`: one core after the other logs it as fast as all at once.
-/// Returns the commit timestamp.
+/// Commits an open transaction whose rows are already on the cores, and returns the commit timestamp. `shards` must be
+/// ascending. `check` is the read set of a serializable transaction. `is_small` means that the cores log the transaction as
+/// fast one after the other as in parallel.
 pub(super) async fn end(
     context: StatementContext,
     txn: TxnId,
@@ -306,8 +306,7 @@ impl TwoPhaseCommit {
     }
 }
 
-/// Runs a commit in a task of its own: a client that goes away stops it only before the first
-/// Prepare.
+/// Runs a commit in a separate task, so that a disconnecting client cannot interrupt it after the first Prepare request.
 pub(crate) async fn unhindered(
     context: &StatementContext,
     task: impl Future<Output = Result<()>> + 'static,

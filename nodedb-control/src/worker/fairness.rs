@@ -21,7 +21,7 @@ const DEBT_NS_MAX: u64 = 50_000_000;
 /// A pause lasts as long as the debt divided by this.
 const DEBT_PER_PAUSE: u64 = 8;
 
-/// The debts and the paused tasks of one worker.
+/// The fair scheduling state of one worker: the time that each role has overused, and the tasks of paused roles.
 #[derive(Default)]
 pub(super) struct Fairness {
     /// The role of the task that is being polled. `None` for superusers, the node, and clients before their login.
@@ -33,14 +33,15 @@ pub(super) struct Fairness {
 }
 
 impl Fairness {
-    /// Whether the role pauses. If so, [`Fairness::resume`] wakes the task.
+    /// Returns true if the role is paused. The task is then registered, and [`Fairness::resume`] wakes it.
     pub fn holds(&self, role: RoleId, task: &Waker) -> bool {
         let mut paused = self.paused.borrow_mut();
         let tasks = paused.get_mut(&role);
         tasks.map(|tasks| tasks.push(task.clone())).is_some()
     }
 
-    /// Counts a poll. If the role begins a pause, returns its length in nanoseconds.
+    /// Charges the duration of one task poll to a role. If the role must now pause, returns the length of the pause in
+    /// nanoseconds.
     pub fn count(&self, role: RoleId, from_ns: u64, until_ns: u64) -> Option<u64> {
         let poll_ns = until_ns.saturating_sub(from_ns);
         if poll_ns < LONG_POLL_NS {

@@ -25,19 +25,19 @@ use crate::node::{Node, Worker, cancel, upcall};
 use crate::persist::{audit, sequence};
 use crate::shutdown::{self, FAREWELL, GRACE, Stage};
 
-/// Work for one worker: it runs there to its end, on that thread alone.
+/// A job for a control worker. It runs to completion on that worker's thread.
 pub type Job = Box<dyn FnOnce(Rc<Worker>) -> LocalBoxFuture<'static, ()> + Send>;
 
-/// How workers reach the cores.
+/// The settings for how workers communicate with the cores.
 #[derive(Clone, Copy, Debug)]
 pub struct PoolConfig {
-    /// Streams that a worker may have open towards one core; what its doorbell ring holds.
+    /// The maximum number of reply streams that a worker may have open with one core. It is the capacity of the doorbell
+    /// ring.
     pub streams_max: usize,
-    /// How long a worker without work polls before it parks, nanoseconds; 0 where processors are
-    /// few.
+    /// How long an idle worker polls before it parks, in nanoseconds. It is 0 on machines with few processors.
     pub spin_ns: u64,
-    /// Cores that are asked together are kept on processors of their own: there is one for each, and
-    /// no more.
+    /// Whether cores that get a request together are kept on separate processors. Set when the machine has exactly one
+    /// processor for each core.
     pub spreads: bool,
 }
 
@@ -54,11 +54,11 @@ struct Load {
     none_left: Notify,
 }
 
-/// A way to hand work to the workers. Clones share it.
+/// A handle for submitting jobs to the control workers. Clones refer to the same workers.
 #[derive(Clone)]
 pub struct Pool(Arc<[Member]>);
 
-/// The workers' threads, to be joined when the pool is given up.
+/// The threads of the workers, which are joined when the pool shuts down.
 pub struct Threads {
     threads: Vec<JoinHandle<()>>,
     node: Arc<Node>,
@@ -95,7 +95,7 @@ pub fn start(
 }
 
 impl Pool {
-    /// Hands work to the worker that has least of it. 53300 when its queue is full, 57P01 when it
+    /// Submits a job to the worker that has the fewest jobs. Fails with 53300 if its queue is full, and with 57P01 if it
     /// has stopped.
     pub fn submit(&self, job: Job) -> Result<()> {
         let least = self
@@ -106,7 +106,7 @@ impl Pool {
         Pool::submit_to(least, job)
     }
 
-    /// Hands work to the first worker, which has the node's own tasks.
+    /// Submits a job to the first worker, which runs the node's own tasks.
     pub fn submit_to_first(&self, job: Job) -> Result<()> {
         Pool::submit_to(&self.0[0], job)
     }

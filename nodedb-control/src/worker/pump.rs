@@ -23,9 +23,9 @@ impl AsRawFd for Watched {
     }
 }
 
-/// Runs until it is dropped. `upcalls`: by core, on the first worker; each is given to
-/// `on_upcall`. `spin_ns`: how long it goes on looking before it sleeps; the worker's sockets and
-/// other tasks have their turns in between. Fails when Tokio cannot watch the eventfd.
+/// Turns a worker's doorbells into task wake-ups, until the future is dropped. On the first worker, `upcalls` has one ring
+/// per core, and each upcall is passed to `on_upcall`. It polls for `spin_ns` before it sleeps, and lets the worker's
+/// sockets and other tasks run in between. Fails if Tokio cannot watch the eventfd.
 pub async fn pump(
     mut bells: Pump,
     mut upcalls: Vec<rtrb::Consumer<Upcall>>,

@@ -19,10 +19,10 @@ use crate::transaction::{Command, StatementContext, Transaction};
 /// Most bytes of the list of objects.
 const OBJECTS_BYTES_MAX: usize = 1 << 10;
 
-/// The tag of a statement that changes rows, but takes the way of schema changes.
+/// The command tag of `TRUNCATE`, which changes rows but is executed as a schema change.
 pub const TRUNCATE: &str = "TRUNCATE TABLE";
 
-/// Who runs a statement, and what it says.
+/// The origin of an audit log row: the session that runs a statement, and the statement's text.
 #[derive(Clone)]
 pub struct By {
     pub context: StatementContext,
@@ -32,7 +32,7 @@ pub struct By {
 }
 
 impl By {
-    /// `activity`: of the caller's session, which runs the statement.
+    /// Captures the current statement for the audit log. `activity` belongs to the session that runs it.
     pub fn new(context: StatementContext, activity: &Arc<Activity>) -> By {
         let present = activity.present();
         By {
@@ -83,7 +83,7 @@ impl By {
         Ok(())
     }
 
-    /// Adds the row of a statement that has changed the catalog. `before`: the catalog until then.
+    /// Adds the audit log row for a statement that has changed the catalog. `before` is the catalog before the change.
     pub async fn changed(
         &self,
         outer_command: &Command,
@@ -118,7 +118,7 @@ impl By {
         }
     }
 
-    /// Writes a row of the catalog in a transaction of its own, with the log's row.
+    /// Writes a catalog row together with its audit log row, in a transaction of their own.
     pub async fn autocommit(
         &self,
         command: &str,
@@ -130,7 +130,8 @@ impl By {
             .await
     }
 
-    /// The same for several rows, each with its collection.
+    /// Writes several catalog rows together with their audit log row, in a transaction of their own. Each row comes with
+    /// the id of its collection.
     pub async fn autocommit_all(
         &self,
         command: &str,
@@ -155,7 +156,7 @@ impl By {
     }
 }
 
-/// Adds the row of a statement that has changed rows of a table which asks for it.
+/// Adds the audit log row for a statement that has changed rows of an audited table.
 pub async fn written(
     context: &StatementContext,
     outer_command: &Command,

@@ -31,7 +31,7 @@ const GATHER_NS: u64 = 1_000_000;
 /// How long a batch waits for locks, nanoseconds.
 const WAIT_NS: u64 = 20_000_000;
 
-/// What the operations of a batch have in common.
+/// The properties that key operations must share to run in the same batch.
 #[derive(Clone, Copy)]
 pub struct Kind<'a> {
     pub on: &'a OperationTables,
@@ -54,8 +54,8 @@ impl Drop for Sent<'_> {
 }
 
 impl Batches {
-    /// Adds operations of a client that has the rights for them and is in no transaction. Those that write count one by
-    /// one. `bytes`: of their requests.
+    /// Adds a client's key operations to a batch. The client must have the privileges for them and must not be in a
+    /// transaction. Writes are not atomic as a group. `bytes` is the size of the requests.
     pub fn add(
         &self,
         kind: Kind<'_>,

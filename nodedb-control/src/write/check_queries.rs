@@ -11,7 +11,7 @@ use crate::transaction::StatementContext;
 /// Bytes of rows that one query checks, about. They are copied for it.
 const CHUNK_BYTES: usize = 4 << 20;
 
-/// Checks the rows that an `INSERT` proposes.
+/// Checks the rows that an `INSERT` proposes against row policies and the check options of views.
 pub(super) async fn proposed(
     context: &StatementContext,
     checks: &CheckQueries,
@@ -24,7 +24,8 @@ pub(super) async fn proposed(
     encoded(context, checks, Checked::Proposed, rows).await
 }
 
-/// Checks the existing rows that an upsert has found, before any of its expressions sees them.
+/// Runs the check queries on the existing rows that an upsert conflicts with, before any expression of the upsert sees
+/// them.
 pub(super) async fn conflicting(
     context: &StatementContext,
     checks: &CheckQueries,
@@ -37,7 +38,7 @@ pub(super) async fn conflicting(
     Ok(())
 }
 
-/// Checks the rows that a command is about to stage.
+/// Checks the rows that a command is about to stage against row policies and the check options of views.
 pub(super) async fn staged(
     context: &StatementContext,
     checks: &CheckQueries,

@@ -33,7 +33,7 @@ use crate::transaction::{Command, StatementContext};
 /// New rows that one query checks.
 const ROWS_AT_A_TIME: usize = 128;
 
-/// New rows that are to be checked against one constraint.
+/// New rows that must be checked against one exclusion constraint or deferrable unique constraint.
 pub(super) struct Check {
     table: CollectionId,
     /// The constraint may be renamed before the check runs.
@@ -44,7 +44,7 @@ pub(super) struct Check {
     is_immediate: bool,
 }
 
-/// The checks that a write needs.
+/// Returns the checks of exclusion constraints and deferrable unique constraints that a write needs.
 pub(super) fn checks(command: &Command, written: &Written, is_immediate: bool) -> Vec<Check> {
     let catalog = command.transaction.catalog();
     let indexes = catalog
@@ -143,7 +143,8 @@ impl DeferredCheck for Check {
     }
 }
 
-/// Checks all rows of a table that the transaction has locked, if the index is that of such a constraint.
+/// Checks all rows of a table against the exclusion constraint or deferrable unique constraint of `index`, if it has one.
+/// The transaction must have locked the table.
 pub(crate) async fn check_all(
     context: &StatementContext,
     table: &Collection,
@@ -154,7 +155,8 @@ pub(crate) async fn check_all(
         .map_or(Ok(()), Err)
 }
 
-/// The failure for two rows of a table that violate the constraint of an index, if there are any.
+/// Looks for two rows of a table that violate the exclusion constraint of `index`. Returns the error for them, or `None` if
+/// there are none.
 pub(crate) async fn first_conflict(
     context: &StatementContext,
     table: &Collection,

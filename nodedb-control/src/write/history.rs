@@ -27,7 +27,8 @@ const CHANGES_AT_A_TIME: usize = 1024;
 /// The time, the commit and the role at which a version begins or ends.
 type Edge = [Value; 3];
 
-/// Records the changes of one write if its table is system-versioned. They have the values of all columns then.
+/// Records the changes of one write in the history of a system-versioned table, and does nothing for other tables. For a
+/// system-versioned table, `changes` has the values of all columns.
 pub(super) async fn record(
     context: &StatementContext,
     command: &Command,

@@ -47,7 +47,7 @@ pub async fn run(
     Box::pin(in_own_transaction(context, on, operations)).await
 }
 
-/// Runs operations that need not be atomic together, with one commit per core. Returns the result of each.
+/// Runs key operations that need not be atomic as a group, with one commit per core. Returns the result of each.
 pub async fn run_apart(
     context: &StatementContext,
     on: &OperationTables,

@@ -47,7 +47,7 @@ struct CoreLoad {
     under_way: VecDeque<(usize, ReplyReader)>,
 }
 
-/// See the module.
+/// A bulk load: any number of new rows for one table, which are sent to the cores while more arrive.
 pub struct Load {
     context: StatementContext,
     command: Command,
@@ -66,8 +66,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// Begins to write rows; `None` for a table whose constraints need all rows at once. Fails with 40001 (retry)
-    /// when the catalog is another one than `context` says.
+    /// Begins a bulk load. Returns `None` if the table's constraints need all rows at once. Fails with 40001 (retry) if the
+    /// catalog has changed since `context` was made.
     pub async fn begin(
         context: &StatementContext,
         table: &Arc<Collection>,
@@ -131,7 +131,7 @@ impl Load {
         }))
     }
 
-    /// Adds a row; [`Load::send_full`] follows before very many.
+    /// Buffers a row of the load. The caller must call [`Load::send_full`] regularly to drain the buffers.
     pub fn push(&mut self, row: NewRow<'_>, line: u64) -> Result<()> {
         if !self.constraints.is_empty() {
             self.push_constraints(row, line)?;
@@ -174,7 +174,7 @@ impl Load {
         self.targets[target].shards[usize::from(shard.0)].push(row);
     }
 
-    /// Sends what makes a request. Waits while a core has enough to do.
+    /// Sends the buffered rows that are enough for a full request. Waits while a core has too many requests in flight.
     pub async fn send_full(&mut self) -> Result<()> {
         let request_bytes = self.context.worker.node.config.load_bytes_min / 2;
         let mut is_sent = false;
@@ -247,8 +247,7 @@ impl Load {
         })
     }
 
-    /// There are no more rows: makes them durable, unless the client's transaction does so. Gives their
-    /// number.
+    /// Ends the load and returns the number of rows. Commits them, unless the load is part of the client's transaction.
     pub async fn finish(mut self) -> Result<u64> {
         match self.end().await {
             Ok(()) => Ok(self.rows),
@@ -278,7 +277,7 @@ impl Load {
         }
     }
 
-    /// Leaves nothing of a load that has failed; gives the failure back.
+    /// Aborts a failed load, rolling back its own transaction if it has one. Returns `failure` unchanged.
     pub async fn give_up(self, failure: Failure) -> Failure {
         if self.own_transaction.is_some() {
             self.command.transaction.roll_back().await;

@@ -72,17 +72,17 @@ const UNLOCKED_TRIES: u32 = 2;
 /// not when it was looked for.
 const CONFLICT_RETRIES_MAX: u32 = 8;
 
-/// What a write did.
+/// The result of a write: the number of affected rows, and the rows of `RETURNING`.
 #[derive(Debug, Default)]
 pub struct Done {
     pub affected: u64,
     /// The rows of `RETURNING`, projected.
     pub returning: Vec<RecordBatch>,
-    /// The memory of these rows.
+    /// The memory charge for the rows of `RETURNING`.
     pub memory: Option<Charge>,
 }
 
-/// Runs a write until it is durable or has failed. `again` makes the plan anew for another try.
+/// Runs a write until it is durable or has failed. `again` builds a new plan for each retry.
 pub async fn write(
     context: &StatementContext,
     first: WritePlan,
@@ -213,7 +213,7 @@ async fn attempt(context: &StatementContext, plan: WritePlan) -> Result<Done> {
     }
 }
 
-/// What is written.
+/// The table that a write changes, and its `RETURNING` clause.
 pub(crate) struct Target {
     collection: Arc<nodedb_types::Collection>,
     returning: Option<Arc<nodedb_planner::plan::Returning>>,
@@ -486,7 +486,7 @@ async fn commit(context: &StatementContext, target: &Target, rows: Vec<StagedRow
     two_phase::unhindered(context, task).await
 }
 
-/// Rows that one core writes, in parts that each fit a frame of its log.
+/// Splits the row writes for one core into parts that each fit into one WAL frame.
 pub(crate) fn cut_writes(rows: Vec<RowWrite>) -> Vec<Vec<RowWrite>> {
     let mut parts = vec![Vec::new()];
     let mut bytes = 0;
@@ -524,7 +524,7 @@ fn check_size(context: &StatementContext, bytes: usize) -> Result<()> {
     .with_hint("Split the statement. Each part is atomic."))
 }
 
-/// The command's word in its tag.
+/// Returns the keyword of a command as its command tag shows it, such as `INSERT`.
 pub fn word(command: Command) -> &'static str {
     match command {
         Command::Select => "SELECT",

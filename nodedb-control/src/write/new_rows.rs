@@ -24,7 +24,7 @@ struct Referring {
     known: Keys,
 }
 
-/// See the module.
+/// The unique index entries and foreign key checks for the new rows of a bulk load.
 pub(super) struct NewRows {
     collection: Arc<Collection>,
     pub entries: Vec<Entries>,
@@ -33,8 +33,8 @@ pub(super) struct NewRows {
 }
 
 impl NewRows {
-    /// What depends on new rows of a locked table. `None` if the rows may refer to one another, must enter an outbox, or
-    /// have an exclusion or a deferrable unique constraint.
+    /// Collects the unique indexes and foreign keys that a load into a locked table must maintain. Returns `None` if the
+    /// table references itself, writes to a sync outbox, or has an exclusion constraint or a deferrable unique constraint.
     pub fn new(catalog: &Snapshot, collection: &Arc<Collection>) -> Option<NewRows> {
         let indexes = || catalog.indexes_of(collection.id);
         if collection.references.iter().any(|r| r.to == collection.id)
@@ -53,12 +53,12 @@ impl NewRows {
         })
     }
 
-    /// Whether nothing depends on the rows.
+    /// Whether the table has no unique indexes and no foreign keys for the load to maintain.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty() && self.references.is_empty()
     }
 
-    /// Notes what the row refers to.
+    /// Collects the foreign key values of a new row, to be checked later.
     pub fn note(&mut self, values: &[Value]) -> Result<()> {
         let table = &self.collection;
         for (reference, keys) in table.references.iter().zip(&mut self.references) {
@@ -68,7 +68,8 @@ impl NewRows {
         Ok(())
     }
 
-    /// Locks what was noted, unless its foreign key is deferred; 23503 when it is not there.
+    /// Locks the rows that the collected foreign key values reference, except for deferred foreign keys. Fails with 23503
+    /// if a referenced row does not exist.
     pub async fn check_references(
         &mut self,
         context: &StatementContext,

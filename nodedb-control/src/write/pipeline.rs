@@ -32,7 +32,7 @@ use crate::execute::nested::Writer;
 use crate::transaction::counting::CountedWrite;
 use crate::transaction::{Command, StatementContext};
 
-/// Whether a write has work for the other stages than the write.
+/// Whether a write needs any stage of the pipeline besides the write stage itself.
 pub(super) fn is_needed(plan: &WritePlan) -> bool {
     plan.is_tracked()
         || plan.triggers.is_some()
@@ -77,16 +77,17 @@ pub(super) async fn run(
     .await
 }
 
-/// Where the write stage computes new rows from existing ones.
+/// The place where the write stage computes new rows from existing ones: on the core, or in the control plane.
 #[derive(Clone, Copy)]
 pub(super) enum Form {
     /// A write by key is computed on its core, from the newest version. Control does not learn the values.
     InPlace,
-    /// In control, from the versions that the statement's snapshot shows.
+    /// The control plane computes the new rows, from the versions that the statement's snapshot shows.
     Tracked,
 }
 
-/// The writes of one statement that wait for stages 3 to 6.
+/// The queue of a statement's writes that still have to pass the later stages of the write pipeline (3 to 6): constraints,
+/// sync, audit and `AFTER` triggers.
 #[derive(Default)]
 pub(super) struct Pipeline {
     queue: VecDeque<Written>,
@@ -101,7 +102,7 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
-    /// Stages 1 and 2.
+    /// Fires the `BEFORE` triggers and writes the rows of a plan (stages 1 and 2 of the write pipeline).
     pub async fn write(
         &mut self,
         context: &StatementContext,
@@ -250,7 +251,7 @@ impl Pipeline {
         }
     }
 
-    /// The pipeline of a load that has written so many rows.
+    /// Creates the pipeline for a bulk load that has already written `rows` rows.
     pub fn after_load(table: &Arc<Collection>, rows: u64) -> Pipeline {
         let written = Written {
             collection: table.clone(),
@@ -270,7 +271,8 @@ impl Pipeline {
         }
     }
 
-    /// Stages 3 to 7.
+    /// Runs stages 3 to 7 of the write pipeline for the queued writes: unique indexes, foreign keys, sync and audit,
+    /// `AFTER` triggers, and the final constraint checks.
     pub async fn finish(mut self, context: &StatementContext, command: &Command) -> Result<()> {
         let (mut checks, mut exclusions) = (Vec::new(), Vec::new());
         let mut actions = foreign_key::Actions::default();

@@ -11,7 +11,8 @@ use crate::transaction::{Command, StatementContext};
 /// Values that one `INSERT` has, unless a single row has more.
 const VALUES_AT_A_TIME: usize = 2048;
 
-/// The inserts fire triggers and are checked by constraints. They add no new data, so they need no privilege.
+/// Inserts the remainders of the rows that `FOR PORTION OF` has changed: the parts of their periods before and after the
+/// portion. The inserts fire triggers and are checked by constraints. They add no new data, so they need no privilege.
 pub(super) async fn insert_remainders(
     context: &StatementContext,
     command: &Command,

@@ -24,7 +24,8 @@ use crate::transaction::{Command, StatementContext, Transaction, changed_meanwhi
 /// Rows that are locked at a time where all are wanted.
 const CHUNK: u64 = 1024;
 
-/// Runs the query for the session's transaction; outside of one the locks end with the statement.
+/// Runs `SELECT … FOR UPDATE` or one of its variants. The session's transaction keeps the row locks; outside of a
+/// transaction they end with the statement.
 pub async fn select(context: &StatementContext, plan: &LockPlan) -> Result<Done> {
     if let Some(command) = &context.command {
         return rows(context, command.clone(), plan).await;
@@ -53,8 +54,8 @@ async fn rows(context: &StatementContext, command: Command, plan: &LockPlan) -> 
     }
 }
 
-/// Runs the query as a part of a statement, at that statement's snapshot. If a row has changed since, it fails in such a
-/// way that the whole statement runs again.
+/// Runs a row-locking query as part of a larger statement, at that statement's snapshot. If a row has changed since, it
+/// fails with an error that restarts the whole statement.
 pub(super) async fn part(
     context: &StatementContext,
     command: &Command,
@@ -180,7 +181,7 @@ async fn hold(
     Ok(Some(held))
 }
 
-/// Asks each core for its rows; gives the outcomes in the rows' order.
+/// Asks the cores to lock rows. Returns the outcome for each row, in the order of the rows.
 pub(super) async fn lock_rows(
     context: &StatementContext,
     command: &Command,

@@ -27,7 +27,7 @@ use crate::transaction::{Command, Cursor, StatementContext};
 /// Runs of a statement without a pause between them.
 const QUICK_TRIES: u32 = 3;
 
-/// Runs of a statement with ON CONFLICT that end at a unique key.
+/// How often a statement with `ON CONFLICT` is retried after it has failed on a concurrently inserted unique key.
 pub(crate) const CONFLICT_TRIES: u32 = 3;
 
 /// Whether a write has failed on a key whose row the transaction's snapshot does not show.
@@ -35,7 +35,7 @@ pub(crate) fn is_unseen_duplicate(failure: &Failure) -> bool {
     failure.code() == SqlState::UniqueViolation && failure.retry()
 }
 
-/// Runs a write of an open transaction. `again` makes the plan anew for another try.
+/// Runs a write inside an open transaction. `again` builds a new plan for each retry.
 pub async fn write(
     context: &StatementContext,
     command: &Command,
@@ -79,8 +79,8 @@ pub async fn write(
     }
 }
 
-/// Takes back what a try has written, and makes the command for the next one. `tries`: so far. Gives back
-/// `failure` where the schema has changed, which is the session's to deal with: it binds the statement again.
+/// Undoes the writes of a failed attempt and begins a new command for the retry. `tries` is the number of attempts so far.
+/// If the schema has changed, fails with `failure` instead, so that the session binds the statement again.
 pub(crate) async fn try_again(
     context: &mut StatementContext,
     command: &mut Command,
@@ -128,7 +128,8 @@ pub async fn autocommit(
     .await
 }
 
-/// The write stage for statements whose changes no later stage needs.
+/// Runs the write stage without tracking the changed values, for statements whose changes no later stage of the pipeline
+/// needs.
 pub(super) async fn write_in_place(
     context: &StatementContext,
     command: &Command,
@@ -208,7 +209,7 @@ async fn keyed(
     })
 }
 
-/// The same for rows that take several requests, or are returned.
+/// Runs the untracked write stage for rows that need several requests, or that `RETURNING` returns.
 async fn in_parts(
     context: &StatementContext,
     command: &Command,
@@ -275,8 +276,8 @@ async fn in_parts(
     })
 }
 
-/// Writes rows of a system collection as part of the transaction; gives the number of those that
-/// changed. Whatever the isolation, the newest versions count.
+/// Writes rows of a system collection as part of the transaction, and returns the number of changed rows. It works on the
+/// newest row versions at every isolation level.
 pub async fn write_system(
     context: &StatementContext,
     command: &Command,
@@ -328,7 +329,7 @@ async fn write_system_part(
     Ok(written.await?.1)
 }
 
-/// Gives each core what was computed from the versions that were read.
+/// Stages rows on the cores that own them. The rows were computed from the versions that the statement has read.
 pub(crate) async fn stage(
     context: &StatementContext,
     command: &Command,

@@ -27,17 +27,17 @@ use crate::persist::sync::{Entry, PAGE_ROWS, now_us};
 use crate::transaction::routine_calls::TriggerData;
 use crate::transaction::{Command, StatementContext, Transaction};
 
-/// A row of the outbox. Values are in the text format.
+/// A local write to a subscribed table, as the sync outbox stores it. Values are in the text format.
 #[derive(Serialize, Deserialize)]
 pub struct LocalWrite {
     #[serde(flatten)]
     pub write: Write,
-    /// The number of its statement within the transaction.
+    /// The number of the writing statement within its transaction.
     #[serde(default)]
     pub statement: Option<u32>,
 }
 
-/// Marks the writes of a trigger in the outbox, until it is dropped.
+/// A guard that marks writes in the sync outbox as made by a trigger, until it is dropped.
 pub(super) struct Firing {
     transaction: Rc<Transaction>,
     outer: Option<Trigger>,
@@ -64,7 +64,8 @@ impl Drop for Firing {
     }
 }
 
-/// Whether the write is a subscription's own. Its rows have passed the foreign keys of the server.
+/// Whether the write applies rows that a subscription has pulled. Such rows have already passed the foreign key checks of
+/// the server.
 pub(super) fn is_pulled(context: &StatementContext, table: &Collection) -> bool {
     context.actor == ActorId::SYSTEM && table.properties.subscribed.is_some()
 }
@@ -83,7 +84,7 @@ pub(crate) async fn put(
     Ok(())
 }
 
-/// Locks the row with these key bytes until the transaction ends. Returns whether there is one.
+/// Locks the row with these key bytes until the transaction ends. Returns whether the row exists.
 pub(crate) async fn lock(
     context: &StatementContext,
     table: &Collection,
@@ -108,7 +109,7 @@ pub(crate) async fn lock(
 struct Step<'a> {
     op: Op,
     row: &'a Watched,
-    /// Those that have a new value.
+    /// The positions of the columns that have a new value.
     columns: Vec<usize>,
 }
 

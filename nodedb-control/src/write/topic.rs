@@ -50,7 +50,7 @@ fn advance(topic: &Collection, partition: u16, by: Partition) -> Result<RowWrite
     )
 }
 
-/// Appends the queued messages of the caller's transaction, which commits next.
+/// Appends the topic messages that the caller's transaction has queued. The transaction must commit next.
 pub(crate) async fn append(context: &StatementContext) -> Result<()> {
     let transaction = &context.require_command()?.transaction;
     for (id, messages) in transaction.deferred.messages.take() {

@@ -25,24 +25,24 @@ use super::{
 use crate::execute::read;
 use crate::transaction::{self, Command, StatementContext};
 
-/// What one write has changed in one table. It is the input of the stages after the write.
+/// The changes that one write has made to one table. They are the input of the later stages of the write pipeline.
 pub(super) struct Written {
     pub collection: Arc<Collection>,
     pub command: plan::Command,
     pub affected: u64,
-    /// The tracked columns.
+    /// The positions of the columns whose old and new values are tracked.
     pub watched: Arc<[usize]>,
-    /// Empty if no column is tracked.
+    /// The old and new values of the changed rows. Empty if no column is tracked.
     pub changes: Vec<Change>,
-    /// Where the changes of each further write begin, if several were merged for their triggers.
+    /// If several writes were merged for their triggers, the index in `changes` at which each write after the first begins.
     pub merged_at: Vec<usize>,
-    /// The entries of unique indexes are written already.
+    /// Whether the entries of the unique indexes are already written.
     pub is_indexed: bool,
-    /// Set if they are to be fired.
+    /// The triggers to fire for this write, if any.
     pub triggers: Option<Arc<Triggers>>,
-    /// The role as which they run, if a nested statement has written.
+    /// The role under which the triggers run. Set if a nested statement made the write.
     pub role: Option<nodedb_types::RoleId>,
-    /// The ends of `FOR PORTION OF`.
+    /// The start and end of the `FOR PORTION OF` period, if the write has one.
     pub portion: Option<Box<[Value; 2]>>,
 }
 
@@ -57,7 +57,7 @@ impl Written {
     }
 }
 
-/// Whether a value is unchanged. An equal one in another form is a change: 1.00 for 1.0, or 30 days for a month.
+/// Whether two values are identical, not only equal. For example, 1.00 differs from 1.0, and 30 days differ from a month.
 pub(super) fn is_identical(old: &Value, new: &Value) -> bool {
     match old {
         Value::Null
@@ -74,7 +74,7 @@ pub(super) fn is_identical(old: &Value, new: &Value) -> bool {
     }
 }
 
-/// A value that is not NULL, in the text format.
+/// Formats a non-NULL value in the text format.
 pub(super) fn formatted(value: &Value) -> String {
     let mut text = String::new();
     nodedb_types::text::format(value, &mut text);
@@ -181,7 +181,7 @@ pub(super) async fn lock_read(
     }
 }
 
-/// Decides on writes by key from the rows that are there.
+/// Reads the existing rows for a list of writes by key, and computes from them the rows to stage.
 pub(super) async fn decided(
     context: &StatementContext,
     target: &Target,

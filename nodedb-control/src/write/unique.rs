@@ -27,25 +27,25 @@ pub(super) fn shard_of(context: &StatementContext, key: &[u8]) -> ShardId {
     key::shard_of(key, config.key_seed, config.shards)
 }
 
-/// The entries of one unique index.
+/// Computes the entries of one unique index from the rows of its table.
 pub(crate) struct Entries {
     index: Index,
-    /// The hidden collection that holds them.
+    /// The hidden collection that stores the entries of the unique index.
     pub collection: Collection,
     types: Vec<DataType>,
-    /// The columns of the table that an entry is made from, and their types.
+    /// The positions of the table columns that an entry is computed from.
     pub columns: Vec<usize>,
     column_types: Vec<DataType>,
 }
 
-/// The entry of one row.
+/// The entry of one row in a unique index.
 pub(crate) struct Entry {
     pub key: Vec<u8>,
     pub row: Vec<u8>,
 }
 
 impl Entries {
-    /// `None` if the index is not unique.
+    /// Creates the helper that computes the entries of a unique index. Returns `None` if the index is not unique.
     pub fn of(table: &Collection, index: &Index) -> Option<Entries> {
         let (collection, columns) = (index.entries(table)?, index.entry_columns());
         Some(Entries {
@@ -60,8 +60,8 @@ impl Entries {
         })
     }
 
-    /// The entry of a row with these values in [`Entries::columns`]. `None` if it has none. Fails with 54000 if the values
-    /// are too long.
+    /// Computes a row's index entry from its values in [`Entries::columns`]. Returns `None` if the row has no entry. Fails
+    /// with 54000 if the values are too long.
     pub fn entry(&self, values: Vec<Value>, row_key: &[u8]) -> Result<Option<Entry>> {
         let Some(mut values) = self.index.entry(values)? else {
             return Ok(None);
@@ -73,7 +73,7 @@ impl Entries {
         Ok(Some(Entry { key, row }))
     }
 
-    /// What [`Entries::of_batch`] needs of the table's rows.
+    /// The output columns that a scan of the table must return for [`Entries::of_batch`].
     pub fn output(&self) -> Vec<OutputColumn> {
         let columns = self.columns.iter().copied().map(OutputColumn::Column);
         columns.chain([OutputColumn::Key]).collect()
@@ -123,7 +123,7 @@ impl Entry {
     }
 }
 
-/// Writes the entries of all unique indexes of a table. `watched`: the columns that `changes` have.
+/// Updates all unique indexes of a table for the changed rows. `watched` lists the columns whose values `changes` contains.
 pub(super) async fn update_all(
     context: &StatementContext,
     command: &Command,
@@ -190,7 +190,7 @@ async fn update(
     write_entries(context, command, (table, &entries), [old, new]).await
 }
 
-/// Ends a relaxed replay, and inserts the entries that it has postponed.
+/// Ends a relaxed replay of a replica's changes, and inserts the unique index entries that it has postponed.
 pub(crate) async fn write_postponed(context: &StatementContext, command: &Command) -> Result<()> {
     let catalog = command.transaction.catalog();
     for ((table, id), new) in command.transaction.deferred.replay.finish() {
@@ -231,7 +231,7 @@ pub(crate) async fn put(
         .map(drop)
 }
 
-/// The same, and returns these columns of the written rows in any order.
+/// Writes rows of a hidden collection by their keys, and returns the `returning` columns of the written rows, in any order.
 pub(super) async fn put_returning(
     context: &StatementContext,
     command: &Command,

@@ -19,29 +19,29 @@ use crate::execute::read;
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext};
 
-/// What the parts of a statement are planned from.
+/// Plans the parts of a statement whose `WITH` clause writes or whose subqueries lock rows.
 pub trait Parts {
-    /// The number of parts before the last.
+    /// The number of parts that run before the last part of the statement.
     fn before(&self) -> usize;
 
-    /// The collections that they write.
+    /// The collections that the parts of the statement write.
     fn collections(&self) -> Vec<CollectionId>;
 
-    /// Plans a part. `written`: what those before it have returned.
+    /// Plans the part at position `at`. `written` holds the rows that the earlier parts have returned.
     fn plan(
         &self,
         at: usize,
         written: &[Arc<dyn VirtualTable>],
     ) -> impl Future<Output = Result<Plan>>;
 
-    /// The rows that a write has returned, for [`Parts::plan`].
+    /// Wraps the rows that the part at position `at` has returned as a virtual table, for [`Parts::plan`].
     fn written(&self, at: usize, rows: Vec<RecordBatch>) -> Result<Arc<dyn VirtualTable>>;
 
-    /// All parts are going to be planned again.
+    /// Called before a retry, in which all parts are planned again.
     fn again(&self);
 }
 
-/// Runs them, in the caller's transaction or in one of their own; gives what the last one did.
+/// Runs all parts of a statement, in the caller's transaction or in one of their own. Returns the result of the last part.
 pub async fn run(context: &StatementContext, parts: &impl Parts) -> Result<Done> {
     if let Some(command) = &context.command {
         return within(context, command, parts).await;

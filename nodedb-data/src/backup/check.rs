@@ -22,10 +22,10 @@ use crate::store::row_log::Location;
 use crate::wal::codec::revise_frame;
 use crate::wal::{Chain, ChainReader, RecordKind, all_logged_ends, list_segments};
 
-/// What a check has found.
+/// The result of verifying a backup or a data directory.
 #[derive(Default)]
 pub struct Findings {
-    /// Each names its file.
+    /// The problems found. Each message names the file concerned.
     pub problems: Vec<String>,
     pub files: u64,
     pub bytes: u64,
@@ -53,7 +53,7 @@ impl Findings {
     }
 }
 
-/// Reads every byte of a backup. Fails with 55000 for a directory that is none.
+/// Verifies a backup by reading every byte. Fails with 55000 if the directory is not a backup.
 pub async fn check_backup(io: &Rc<IoHandle>, dir: &Path) -> Result<Findings> {
     let mut findings = Findings::default();
     let list = dir.join(CONTENTS);
@@ -152,7 +152,7 @@ async fn read_root(
     Ok(Some((Root::newest(&blocks, database, shard), problems)))
 }
 
-/// Reads every byte of a stopped data directory that counts: checkpoints and logs.
+/// Verifies a stopped data directory by reading every byte of its checkpoints and logs.
 pub async fn check_data(
     io: &Rc<IoHandle>,
     data_dir: &Path,
@@ -264,7 +264,8 @@ async fn check_chain(
     Ok(())
 }
 
-/// What is wrong with a shard's file, as far as the root names its parts: each one's place.
+/// Verifies the parts of a shard's file that the checkpoint `root` refers to. Returns a message for each problem, with its
+/// location.
 pub async fn check_shard(
     io: &Rc<IoHandle>,
     path: &Path,

@@ -26,20 +26,20 @@ use nodedb_types::{CommitTs, CoreId, Failure, Lsn, Result, ShardId, SqlState};
 use super::damaged;
 use crate::wal::{ChainId, Position};
 
-/// The file that holds the list.
+/// The name of the file that lists the contents of a backup.
 pub const CONTENTS: &str = "backup.list";
-/// The same while it is being written.
+/// The temporary name of a backup's list of contents while it is being written.
 pub const CONTENTS_NEW: &str = "backup.list.new";
 const VERSION: u32 = 1;
 
-/// The files of a backup.
+/// The name of one file in a backup.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Name {
     /// The manifest of the data directory.
     Manifest,
-    /// The file of a shard as its checkpoint left it.
+    /// A copy of a shard's file, as of the checkpoint of a base backup.
     Shard { base: u32, shard: ShardId },
-    /// Frames of a segment of the log, one after the other.
+    /// Consecutive frames from one segment of the WAL.
     Log {
         run: u32,
         chain: ChainId,
@@ -65,7 +65,7 @@ impl fmt::Display for Name {
 }
 
 impl Name {
-    /// `None` for names of other files.
+    /// Parses the name of a file in a backup. Returns `None` if it is not such a name.
     pub fn parse(text: &str) -> Option<Name> {
         let name = match text.split_once('-')? {
             ("data", _) => Name::Manifest,
@@ -105,39 +105,39 @@ pub struct Sum {
 }
 
 impl Sum {
-    /// Of a file that is longer by these bytes.
+    /// Extends the length and the checksum by bytes that are appended to the file.
     pub fn add(&mut self, bytes: &[u8]) {
         self.bytes += bytes.len() as u64;
         self.crc = crc32c::crc32c_append(self.crc, bytes);
     }
 }
 
-/// Log without a gap.
+/// A stretch of WAL in a backup that has no gaps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Run {
     pub number: u32,
-    /// All commits up to this one are in it.
+    /// The commit timestamp up to which the run contains all commits.
     pub until: CommitTs,
 }
 
-/// Checkpoints of all shards.
+/// A base backup: one checkpoint of every shard, from which the backed-up WAL continues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Base {
     pub number: u32,
-    /// The run whose log goes on from it.
+    /// The number of the WAL run that continues from this base.
     pub run: u32,
-    /// The first moment that it can be brought to.
+    /// The earliest point in time that can be restored from this base.
     pub since: CommitTs,
-    /// Bytes of log that the run had before it.
+    /// The bytes of WAL that the run already had when this base was taken.
     pub log_bytes: u64,
 }
 
-/// What a backup holds.
+/// The list of a backup's contents: its WAL runs, its bases and its files.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Contents {
     pub database: u64,
     pub runs: Vec<Run>,
-    /// The last record of each shard in the last run.
+    /// For each shard, the LSN of its last record in the backup's last WAL run.
     pub lsns: BTreeMap<ShardId, Lsn>,
     pub bases: Vec<Base>,
     pub files: BTreeMap<Name, Sum>,
@@ -154,33 +154,33 @@ impl Contents {
         }
     }
 
-    /// Bytes of all files.
+    /// The total size of the backup's files, in bytes.
     pub fn bytes(&self) -> u64 {
         self.files.values().map(|sum| sum.bytes).sum()
     }
 
-    /// Bytes of log in a run.
+    /// The size of the WAL files in the run with this number, in bytes.
     pub fn log_bytes(&self, number: u32) -> u64 {
         let is_log = |name: &Name| matches!(name, Name::Log { run, .. } if *run == number);
         let files = self.files.iter().filter(|(name, _)| is_log(name));
         files.map(|(_, sum)| sum.bytes).sum()
     }
 
-    /// Bytes of a base.
+    /// The size of the shard files in the base with this number, in bytes.
     pub fn base_bytes(&self, number: u32) -> u64 {
         let is_base = |name: &Name| matches!(name, Name::Shard { base, .. } if *base == number);
         let files = self.files.iter().filter(|(name, _)| is_base(name));
         files.map(|(_, sum)| sum.bytes).sum()
     }
 
-    /// The first and the last moment that it can be restored to.
+    /// The earliest and the latest point in time that the backup can be restored to.
     pub fn range(&self) -> Option<(CommitTs, CommitTs)> {
         let since = self.bases.iter().map(|base| base.since).min()?;
         let until = self.runs.iter().map(|run| run.until).max()?;
         Some((since, until))
     }
 
-    /// The first and the last moment of each run that it can be restored to.
+    /// For each WAL run of the backup, the earliest and the latest point in time that can be restored.
     pub fn ranges(&self) -> Vec<(CommitTs, CommitTs)> {
         let range = |run: &Run| {
             let bases = self.bases.iter().filter(|base| base.run == run.number);
@@ -190,7 +190,7 @@ impl Contents {
         self.runs.iter().filter_map(range).collect()
     }
 
-    /// The newest base that can be brought to this moment.
+    /// Returns the newest base from which the backup can be restored to `moment`.
     pub fn base_for(&self, moment: CommitTs) -> Option<Base> {
         let reaches = |base: &&Base| {
             let mut runs = self.runs.iter();
@@ -232,8 +232,8 @@ impl Contents {
         text
     }
 
-    /// Reads a list. `path` is for messages. Fails with 55N01 for one that another release has
-    /// written, with XX001 for one that is damaged.
+    /// Parses a backup's list of contents. `path` is only used in error messages. Fails with 55N01 if another release has
+    /// written the list, and with XX001 if it is damaged.
     pub fn decode(path: &Path, bytes: &[u8]) -> Result<Contents> {
         let wrong = || damaged(path, "the list of the backup's files is damaged");
         let text = std::str::from_utf8(bytes).map_err(|_| wrong())?;

@@ -16,7 +16,7 @@ pub const WINDOW_BYTES: usize = 1 << 20;
 /// them too.
 const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
 
-/// A new file.
+/// A new file of a backup, which is written sequentially with a running checksum.
 pub struct NewFile {
     io: Rc<IoHandle>,
     file: FileId,
@@ -72,12 +72,12 @@ impl NewFile {
         Ok(())
     }
 
-    /// The checksum of all that was put.
+    /// The checksum of all bytes added to the file so far.
     pub fn crc(&self) -> u32 {
         self.crc
     }
 
-    /// Makes the content durable if it was `written` whole, and closes the file in any case.
+    /// Flushes and syncs the file if `written` is `Ok`, and closes it in any case.
     pub async fn finish_after(mut self, written: Result<()>) -> Result<()> {
         let finished = async {
             written?;
@@ -89,7 +89,8 @@ impl NewFile {
         finished
     }
 
-    /// Makes the content durable. The name is so with its folder's next sync.
+    /// Syncs and closes the file, and returns its length and checksum. The file's name becomes durable with the next sync
+    /// of its directory.
     pub async fn finish(mut self) -> Result<Sum> {
         self.flush().await?;
         assert_eq!(self.buf.len(), 0, "the checksum covers only written bytes");
@@ -113,7 +114,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// `None` when there is no such file.
+    /// Opens a file for sequential reading. Returns `None` if it does not exist.
     pub async fn open(io: &Rc<IoHandle>, path: &Path) -> Result<Option<Reader>> {
         let file = match io.open(path, OpenMode::READ.direct()).await {
             Ok(file) => file,
@@ -137,7 +138,7 @@ impl Reader {
         Ok(self.io.size(self.file).await?)
     }
 
-    /// The next bytes, none at the end. All but the last are [`WINDOW_BYTES`].
+    /// Reads the next chunk of the file, which is empty at the end. Every chunk except the last has [`WINDOW_BYTES`] bytes.
     pub async fn next(&mut self) -> Result<&mut [u8]> {
         if self.is_over {
             return Ok(&mut []);
@@ -163,7 +164,7 @@ impl Reader {
     }
 }
 
-/// A file whole; `None` when there is none.
+/// Reads a whole file. Returns `None` if it does not exist.
 pub async fn read(io: &Rc<IoHandle>, path: &Path) -> Result<Option<Vec<u8>>> {
     let Some(mut reader) = Reader::open(io, path).await? else {
         return Ok(None);
@@ -193,7 +194,7 @@ pub async fn exists(io: &IoHandle, path: &Path) -> Result<bool> {
     }
 }
 
-/// A file that the backup lists, whole. Fails with XX001 when it is not what was written.
+/// Reads a whole file of a backup. Fails with XX001 if it is missing, or does not match the length and checksum in `sum`.
 pub async fn read_listed(io: &Rc<IoHandle>, path: &Path, sum: Sum) -> Result<Vec<u8>> {
     let bytes = read(io, path).await?;
     let bytes = bytes.ok_or_else(|| damaged(path, "the file is missing"))?;
@@ -205,7 +206,7 @@ pub async fn read_listed(io: &Rc<IoHandle>, path: &Path, sum: Sum) -> Result<Vec
     Ok(bytes)
 }
 
-/// Fails with XX001 when a file is not as it was written.
+/// Fails with XX001 if the length or checksum found for a file differs from the one that the backup lists.
 pub fn compare(path: &Path, listed: Sum, found: Sum) -> Result<()> {
     if found.bytes != listed.bytes {
         let what = format!("it has {} bytes instead of {}", found.bytes, listed.bytes);

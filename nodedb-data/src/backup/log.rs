@@ -22,18 +22,19 @@ use crate::wal::{
     Chain, ChainId, ChainReader, Frame, Position, RecordKind, all_logged_ends, list_segments,
 };
 
-/// A run of log that grows.
+/// The state of copying the WAL into one gapless run of a backup.
 pub struct LogCopy {
     pub run: u32,
-    /// Up to where each chain was copied. Chains of later starts are still to be copied whole.
+    /// The position up to which each WAL chain was copied. Chains of later server starts are not listed, and must still be
+    /// copied whole.
     pub ends: BTreeMap<ChainId, Position>,
-    /// The last record of each shard that is known to be in the run or in its first base.
+    /// For each shard, the LSN of the last record that is known to be in the run or in its first base.
     pub lsns: BTreeMap<ShardId, Lsn>,
-    /// Files that were written.
+    /// The files that this copy has written, with their lengths and checksums.
     pub files: Vec<(Name, Sum)>,
 }
 
-/// Where files are copied to, and whether that is still wanted.
+/// The destination directory of a backup, with the flag that cancels the copy.
 pub struct Target<'a> {
     pub io: &'a Rc<IoHandle>,
     pub dir: &'a Path,
@@ -41,7 +42,7 @@ pub struct Target<'a> {
 }
 
 impl LogCopy {
-    /// The last run of a backup, to be continued.
+    /// Continues the last WAL run of an existing backup. Returns `None` if the backup has no run.
     pub fn after(contents: &Contents) -> Option<LogCopy> {
         let run = contents.runs.last()?.number;
         let mut ends = BTreeMap::new();
@@ -67,8 +68,8 @@ impl LogCopy {
         })
     }
 
-    /// A run that begins with these checkpoints: each core's chain, from the segment on that a start
-    /// reads first.
+    /// Begins a new WAL run at the checkpoints `roots`. Each core's chain is copied from the first segment that recovery
+    /// would read.
     pub fn from_base(run: u32, roots: &[Root]) -> LogCopy {
         let mut ends = BTreeMap::new();
         for root in roots {
@@ -85,8 +86,9 @@ impl LogCopy {
         }
     }
 
-    /// Begins a run with the log that the node retains from before the run's checkpoints. A restored node needs it for
-    /// the readers of change streams, and for consumers, whose stored positions lag. Recovery does not, so it may have gaps.
+    /// Begins a run by copying the WAL that the node retains from before the run's checkpoints. A restored node needs it
+    /// for readers of change streams, and for consumers whose stored positions lag. Recovery does not need it, so it may
+    /// have gaps.
     pub async fn copy_retained(&mut self, source: &Source, target: &Target<'_>) -> Result<()> {
         assert!(self.files.is_empty(), "nothing was copied before");
         let (io, wal) = (target.io, source.data_dir.join("wal"));
@@ -118,8 +120,8 @@ impl LogCopy {
         Ok(())
     }
 
-    /// Copies what is durable by now. False when something between the last copy and now is gone, or
-    /// when the run does not reach these checkpoints.
+    /// Copies the WAL that has become durable since the last copy. Returns false if part of it has already been removed, or
+    /// if the run does not reach the checkpoints `roots`.
     pub async fn extend(
         &mut self,
         source: &Source,

@@ -26,23 +26,24 @@ use crate::wal::watermarks::{Hold, LogWatermarks};
 /// Space that a backup leaves on its disk, bytes: the node may write to the same one.
 const FREE_BYTES_MIN: u64 = 16 << 20;
 
-/// The node whose files are copied.
+/// A description of the node that is being backed up.
 #[derive(Clone)]
 pub struct Source {
     pub data_dir: PathBuf,
     /// The manifest of the data directory, as it was when the node opened it.
     pub manifest: String,
     pub database: u64,
-    /// Number of this start.
+    /// The number of the current server start.
     pub epoch: u32,
     pub shards: u16,
-    /// A backup copies the shards' files again when the log since then is longer than they are, and
-    /// longer than this, bytes: a restore replays it.
+    /// The minimum size of WAL, in bytes, that causes a new base backup. The shards' files are copied again when the WAL
+    /// since the last base exceeds both this and their size, because a restore must replay it.
     pub log_bytes_min: u64,
-    /// Up to where the log of each core is durable.
+    /// For each core, the position up to which its WAL is durable.
     pub log_ends: Vec<Arc<AtomicU64>>,
     pub watermarks: LogWatermarks,
-    /// Other nodes of a cluster may have written to the same backup. Their chains have the same names as this one's.
+    /// Whether the node is part of a cluster. Other nodes may then have written to the same backup, and their WAL chains
+    /// have the same names as this node's.
     pub is_replica: bool,
 }
 
@@ -63,8 +64,8 @@ pub struct BackupWriter {
 }
 
 impl BackupWriter {
-    /// Prepares a backup to an existing folder, which nobody else writes to. Removes what a backup
-    /// without an end has left there. Fails with 55000 when the folder holds anything else.
+    /// Prepares a backup into an existing directory, which nothing else may write to. Removes the leftovers of an
+    /// unfinished backup. Fails with 55000 if the directory contains anything else.
     pub async fn begin(
         source: Source,
         io: &Rc<IoHandle>,
@@ -155,8 +156,8 @@ impl BackupWriter {
         self.has_base
     }
 
-    /// After [`BackupWriter::copy`]: if this backup could not continue the log of the last one, the two commits between
-    /// which the folder cannot be restored.
+    /// Call it after [`BackupWriter::copy`]. If this backup could not continue the WAL of the previous one, returns the two
+    /// commit timestamps between which no restore is possible.
     pub fn gap(&self) -> Option<(CommitTs, CommitTs)> {
         let [.., before, base] = &self.contents.bases[..] else {
             return None;
@@ -165,7 +166,7 @@ impl BackupWriter {
         (self.has_base && base.run != before.run).then_some((run.until, base.since))
     }
 
-    /// Takes the present checkpoints of all shards as a base.
+    /// Uses the current checkpoints of all shards as the new base of the backup.
     pub async fn take_checkpoint(&mut self, io: &Rc<IoHandle>) -> Result<()> {
         assert!(self.has_base, "checkpoints are taken only for a new base");
         self.read_roots(io).await?;
@@ -210,8 +211,8 @@ impl BackupWriter {
         Ok(())
     }
 
-    /// Copies what there is up to `until` and completes the backup. What a failure leaves is
-    /// removed.
+    /// Copies the data up to the commit timestamp `until` and completes the backup. On failure, removes the files that it
+    /// has written.
     pub async fn copy(&mut self, io: &Rc<IoHandle>, until: CommitTs) -> Result<BackupReport> {
         let before = self.contents.clone();
         let copied = self.copy_all(io, until).await;
@@ -468,7 +469,7 @@ async fn open_target(io: &Rc<IoHandle>, target: &Path, database: u64) -> Result<
     Ok(contents)
 }
 
-/// Writes a root into its block at the start of a file, and zeros into the other root's block.
+/// Writes a checkpoint root into its block at the start of a shard's file, and zeroes the block of the other root.
 pub fn put_root(bytes: &mut [u8], root: &Root) -> Result<()> {
     let blocks = bytes.get_mut(..2 * BLOCK_BYTES);
     let blocks = blocks.ok_or_else(|| Failure::internal("a shard's file without its roots"))?;

@@ -18,7 +18,7 @@ use crate::wal::{ChainId, Position};
 pub const MARK: &str = "backed-up";
 const MARK_NEW: &str = "backed-up.new";
 
-/// The ends of chains.
+/// For each WAL chain, the position up to which the last backup has copied it.
 pub type Ends = BTreeMap<ChainId, Position>;
 
 fn encode(ends: &Ends) -> String {
@@ -33,7 +33,8 @@ fn encode(ends: &Ends) -> String {
     format!("{text}crc32c {crc:08x}\n")
 }
 
-/// `None` for a text that is damaged.
+/// Parses the `backed-up` file, which records how much WAL the last backup has copied. Returns `None` if the text is
+/// damaged.
 pub fn decode(text: &str) -> Option<Ends> {
     let (body, crc) = text.split_at(text.rfind("crc32c ")?);
     if crc != format!("crc32c {:08x}\n", crc32c::crc32c(body.as_bytes())) {
@@ -51,14 +52,14 @@ pub fn decode(text: &str) -> Option<Ends> {
     body.lines().map(line).collect()
 }
 
-/// Reads what the data directory remembers; empty without a backup.
+/// Reads from the data directory how much WAL the last backup has copied. The result is empty if there was no backup.
 pub async fn read(io: &Rc<IoHandle>, data_dir: &Path) -> Result<Ends> {
     let bytes = file::read(io, &data_dir.join(MARK)).await?;
     let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
     Ok(text.and_then(|text| decode(&text)).unwrap_or_default())
 }
 
-/// Replaces it.
+/// Records in the data directory how much WAL the last backup has copied, replacing the previous record.
 pub async fn write(io: &Rc<IoHandle>, data_dir: &Path, ends: &Ends) -> Result<()> {
     debug_assert_eq!(
         decode(&encode(ends)).as_ref(),

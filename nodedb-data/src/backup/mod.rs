@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nodedb_types::{Failure, Result, SqlState};
 
-/// What is found to be wrong with a backup: XX001.
+/// Creates the XX001 error for a damaged file of a backup.
 pub fn damaged(path: &Path, what: impl std::fmt::Display) -> Failure {
     Failure::new(
         SqlState::DataCorrupted,

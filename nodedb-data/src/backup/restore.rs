@@ -40,7 +40,7 @@ pub struct Backup<'a> {
 type ChainStarts = BTreeMap<ChainId, Position>;
 
 impl<'a> Backup<'a> {
-    /// Reads what the backup holds. Fails with 55000 when the directory holds none.
+    /// Opens a backup by reading its list of contents. Fails with 55000 if the directory holds no complete backup.
     pub async fn open(io: &'a Rc<IoHandle>, dir: &'a Path) -> Result<Backup<'a>> {
         let list = dir.join(CONTENTS);
         let Some(bytes) = file::read(io, &list).await? else {
@@ -57,19 +57,20 @@ impl<'a> Backup<'a> {
         Ok(Backup { io, dir, contents })
     }
 
-    /// The first and the last moment that it can be restored to.
+    /// The earliest and the latest point in time that the backup can be restored to.
     pub fn range(&self) -> Result<(CommitTs, CommitTs)> {
         let range = self.contents.range();
         range.ok_or_else(|| damaged(self.dir, "the backup holds no checkpoint"))
     }
 
-    /// The manifest of the data directory that it is of.
+    /// Reads the manifest of the data directory that was backed up.
     pub async fn manifest(&self) -> Result<Vec<u8>> {
         let (path, sum) = self.listed(Name::Manifest)?;
         file::read_listed(self.io, &path, sum).await
     }
 
-    /// Fails with 22023 when the backup does not reach a moment.
+    /// Returns the newest base from which `moment` can be restored. Fails with 22023 if the backup does not cover that
+    /// moment.
     pub fn base_for(&self, moment: CommitTs) -> Result<Base> {
         self.contents.base_for(moment).ok_or_else(|| {
             let range =
@@ -81,8 +82,8 @@ impl<'a> Backup<'a> {
         })
     }
 
-    /// Makes the folders `store`, `wal` and `inventory` of a data directory with all commits up to `until`, for a
-    /// database with this id.
+    /// Restores all commits up to `until` by creating the folders `store`, `wal` and `inventory` in a data directory.
+    /// `database` is the id of the restored database.
     pub async fn restore(
         &self,
         data_dir: &Path,
@@ -249,7 +250,7 @@ impl<'a> Backup<'a> {
     }
 }
 
-/// The most bytes of log that a change stream keeps at a checkpoint of a shard.
+/// Returns the largest WAL retention of any change stream, in bytes, as recorded in a shard's checkpoint.
 pub(super) async fn stream_retention(io: &Rc<IoHandle>, path: &Path, root: &Root) -> Result<u64> {
     let file = OpenFile::open(io, path, root.shard).await?;
     let mut bytes = Vec::new();

@@ -8,7 +8,7 @@ use crate::executor::first_of;
 use crate::offload::cancelled;
 
 impl State {
-    /// Answers `Op::Checkpoint`.
+    /// Handles `Op::Checkpoint`: checkpoints all shards of this core for a backup.
     pub async fn checkpoint_for_backup(&self, reply: &Reply) -> Result<()> {
         // Before its log has begun a core makes no checkpoints.
         if !self.wal().has_begun() {
@@ -18,7 +18,8 @@ impl State {
         self.await_checkpoint(reply).await
     }
 
-    /// Answers `Op::WaitLogged`: later commits of this core have larger timestamps.
+    /// Handles `Op::WaitLogged`: waits until all commits of this core up to `until` are in the WAL. Its later commits have
+    /// larger timestamps.
     pub async fn wait_logged(&self, until: CommitTs, reply: &Reply) -> Result<()> {
         loop {
             self.read_only.check()?;

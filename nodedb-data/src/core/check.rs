@@ -56,7 +56,7 @@ impl Drop for ApplyPause<'_> {
 }
 
 impl State {
-    /// Answers `Op::Check`.
+    /// Handles `Op::Check`: compares a collection's rows on this core with its indexes, for `CHECK COLLECTION`.
     pub async fn check(
         &self,
         statement: &Statement,

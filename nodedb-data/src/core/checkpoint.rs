@@ -66,44 +66,44 @@ pub struct Checkpoint {
     decisions: RefCell<VecDeque<(TxnId, Position)>>,
     /// Folder of the shards' files.
     pub store_dir: RefCell<PathBuf>,
-    /// Folder of the log, with the chains of older starts that still exist.
+    /// The WAL directory, and the chains of earlier server starts that still exist in it.
     pub older: RefCell<(PathBuf, Vec<Chain>)>,
     /// Every shard here has a checkpoint of this start.
     is_checkpointed: Cell<bool>,
     pub stats: Cell<CheckpointStats>,
 }
 
-/// Counters since the start.
+/// A core's checkpoint counters since the server started.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct CheckpointStats {
-    /// Checkpoints of shards that ended.
+    /// The number of completed shard checkpoints.
     pub ended: u64,
-    /// Rounds that were abandoned because the disk was full.
+    /// The number of checkpoint rounds that were abandoned because the disk was full.
     pub abandoned: u64,
-    /// Bytes of pieces written.
+    /// The number of bytes that checkpoints have written.
     pub bytes: u64,
-    /// Indexes that this start loaded from their snapshots.
+    /// The number of indexes that were loaded from their snapshots at startup.
     pub index_snapshots: u64,
 }
 
 impl Checkpoint {
-    /// Work was applied whose frame begins at `at`.
+    /// Records the WAL position of the frame that was applied last.
     pub fn note_applied(&self, at: Position) {
         self.applied_at.set(at);
     }
 
-    /// Applying took these units.
+    /// Adds the cost of applying a record, in pace units, to the estimate of the replay after a crash.
     pub fn note_units(&self, units: u32) {
         let so_far = self.replay_units.get();
         self.replay_units.set(so_far + u64::from(units));
     }
 
-    /// Units that a start would replay.
+    /// The estimated work, in pace units, that recovery would need to replay the WAL since the last checkpoints.
     pub fn replay_units(&self) -> u64 {
         self.replay_units.get()
     }
 
-    /// A decision is durable in the frame at `at`.
+    /// Records that the commit decision of `txn` is durable in the WAL frame at `at`.
     pub fn note_decision(&self, txn: TxnId, at: Position) {
         self.decisions.borrow_mut().push_back((txn, at));
     }
@@ -115,8 +115,8 @@ impl Checkpoint {
 }
 
 impl State {
-    /// Asks for a round if a start would replay for too long without it, or too little memory can
-    /// be given back.
+    /// Requests a round of checkpoints if recovery would have too much WAL to replay, or if dirty pages take too much
+    /// memory.
     pub fn checkpoint_if_due(&self) {
         let checkpoint = &self.checkpoint;
         let log_bytes = self.wal().stats().bytes - checkpoint.log_bytes.get();
@@ -130,8 +130,8 @@ impl State {
         }
     }
 
-    /// Called when a load has ended and its rows are columnar. Asks for a round if that releases
-    /// much of the log or of the files.
+    /// Requests a round of checkpoints if that would free much of the WAL or of the shards' files. Called when a load has
+    /// ended and its rows are in columnar storage.
     pub fn checkpoint_after_load(&self) {
         let log_bytes = self.wal().stats().bytes - self.checkpoint.log_bytes.get();
         let pending_free: u64 = self.shards.values().map(Shard::pending_free_bytes).sum();
@@ -142,14 +142,14 @@ impl State {
         }
     }
 
-    /// Asks for a round.
+    /// Requests a round of checkpoints of this core's shards. Does nothing on a read-only node.
     pub fn want_checkpoint(&self) {
         if self.read_only.why().is_none() && !self.checkpoint.is_wanted.replace(true) {
             self.checkpoint.wanted.notify();
         }
     }
 
-    /// Asks for the last round of this run, if there is anything to be covered by it.
+    /// Requests a final round of checkpoints when the core stops, if anything has changed since the last one.
     pub fn checkpoint_at_stop(&self) {
         let changed =
             self.checkpoint.replay_units.get() > 0 || self.maintenance.has_caught_up.get();
@@ -164,7 +164,7 @@ impl State {
         self.watermarks.all_recovered() && !has_inherited
     }
 
-    /// Waits for a round that begins from now on. Fails as the round does.
+    /// Requests a round of checkpoints that begins after this call, and waits for it. Fails if that round fails.
     pub async fn await_checkpoint(&self, reply: &Reply) -> Result<()> {
         let wanted = self.checkpoint.begun.get() + 1;
         self.want_checkpoint();
@@ -182,7 +182,7 @@ impl State {
         }
     }
 
-    /// Makes checkpoints whenever they are asked for; one task of the core.
+    /// The core's background task that writes checkpoints whenever they are requested.
     pub async fn checkpoint_loop(self: Rc<State>) {
         let checkpoint = &self.checkpoint;
         loop {
@@ -245,7 +245,7 @@ impl State {
         }
     }
 
-    /// For `Op::Report`.
+    /// Returns the core's checkpoint statistics for `Op::Report`.
     pub fn checkpoint_report(&self) -> CheckpointReport {
         let stats = self.checkpoint.stats.get();
         let mut report = CheckpointReport {

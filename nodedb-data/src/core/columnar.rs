@@ -30,7 +30,7 @@ const ADMITTED_PER_UNIT: usize = 2;
 const ENCODED_PER_UNIT: usize = 16;
 
 impl State {
-    /// Converts rows that no longer change to columnar storage; one task of the core.
+    /// The core's background task that converts rows to columnar storage once they no longer change.
     pub async fn columnar_loop(self: Rc<State>) {
         // How often rows of a table had changed at the last look, and the oldest snapshot when rows were
         // tried that it still reads in another version.

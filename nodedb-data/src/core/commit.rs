@@ -47,14 +47,15 @@ const TRIES_PER_CHECKPOINT: u32 = 10;
 /// Units for copying a loaded row for its event.
 const EVENT_UNITS: u32 = 2;
 
-/// Most bytes of records in one frame.
+/// The maximum total size of the records in one WAL frame, in bytes.
 pub const FRAME_RECORDS_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
-/// Most bytes of records in one append. A follower puts a record without a payload before them.
+/// The maximum total size of the records in one append, in bytes. It leaves room for the record without a payload that a
+/// follower puts before them.
 pub const RECORDS_BYTES_MAX: usize = FRAME_RECORDS_BYTES_MAX - RECORD_HEADER_BYTES;
 
-/// Signals that appended work is applied or has failed.
+/// A handle that signals when records appended to the WAL have been applied, or have failed.
 pub struct Ticket {
-    /// Of each record.
+    /// The shard and the LSN of each appended record.
     pub lsns: Vec<(ShardId, Lsn)>,
     result: RefCell<Option<Result<()>>>,
     signal: Signal,
@@ -77,7 +78,7 @@ impl Ticket {
     }
 }
 
-/// A record to be appended; the LSN is given to it then.
+/// A WAL record that is not appended yet. It gets its LSN when it is appended.
 pub struct Draft {
     pub kind: RecordKind,
     pub shard: ShardId,
@@ -90,7 +91,7 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// A record of a shard that names nothing else.
+    /// Creates a WAL record without a transaction or a collection.
     pub fn new(kind: RecordKind, shard: ShardId, payload: Vec<u8>) -> Draft {
         Draft {
             kind,
@@ -125,9 +126,9 @@ pub struct Part {
     pub table: Rc<Table>,
     pub schema: SchemaVersion,
     pub effects: Vec<RowEffect>,
-    /// New rows of a load. Only its chunks have them, and these have no other effects.
+    /// The new rows of a bulk load. Only the chunks of a load have such rows, and they have no other effects.
     pub loaded: Vec<Inserts>,
-    /// One of its rows or before images is a stub.
+    /// Whether one of the rows or before images is a stub, with values stored out of line.
     pub has_large: bool,
 }
 
@@ -143,32 +144,32 @@ impl Part {
     }
 }
 
-/// What is to happen once the records are durable.
+/// The action to take once appended WAL records are durable.
 pub enum WorkKind {
     Rows {
         owner: Rc<IntentOwner>,
         actor: ActorId,
         parts: Vec<Part>,
-        /// The transaction whose decision for other cores is in the same frame.
+        /// The transaction whose two-phase commit decision is logged in the same frame, if any.
         decides: Option<TxnId>,
     },
-    /// Transactions are decided here, all alike.
+    /// The records log the two-phase commit decision for these transactions, which is the same for all of them.
     Decision(Vec<TxnId>),
-    /// Rows of a transaction are logged here.
+    /// The records are the Prepare records with a transaction's rows.
     Prepared(Rc<Transaction>),
     Finished(Rc<Transaction>, Outcome),
     Schema(Vec<ShardId>, SchemaRecord),
-    /// A follower applies the records themselves.
+    /// The records were received by a follower, which applies them directly.
     Followed,
 }
 
-/// Appended work.
+/// One append to the WAL, with the action to take once it is durable.
 pub struct Work {
     pub(super) what: WorkKind,
     pub(super) ticket: Rc<Ticket>,
-    /// Its records, on a cluster node. They wait for the Raft log, and are never given up.
+    /// The encoded records, kept only on a cluster node. They wait for the Raft log and are never discarded.
     pub(super) records: Bytes,
-    /// A task waits for its flush.
+    /// Whether a task is waiting for these records to be flushed.
     pub(super) is_urgent: bool,
 }
 
@@ -189,7 +190,7 @@ impl Work {
 }
 
 impl State {
-    /// The chain that this core writes.
+    /// The id of the WAL chain that this core writes. A chain is one core's log of one server start.
     pub fn chain(&self) -> ChainId {
         ChainId {
             epoch: self.config.epoch,
@@ -197,8 +198,8 @@ impl State {
         }
     }
 
-    /// Waits until records of `bytes` fit the log's open group; the caller appends in the same
-    /// turn. Fails when they never will, when the node is read-only, and on a full disk.
+    /// Waits until the WAL's current commit group has room for `bytes` of records. The caller must append them in the same
+    /// turn. Fails if they can never fit, if the node is read-only, or if the disk is full.
     pub async fn reserve(&self, bytes: usize) -> Result<()> {
         loop {
             self.reserve_outcome(bytes).await?;
@@ -213,7 +214,8 @@ impl State {
         }
     }
 
-    /// The same for the outcome of a transaction, which is logged on a full disk too.
+    /// Waits until the WAL has room for `bytes` of records with a transaction's outcome. Unlike `reserve`, it does not fail
+    /// on a full disk, because outcomes must still be logged.
     pub async fn reserve_outcome(&self, bytes: usize) -> Result<()> {
         if bytes > RECORDS_BYTES_MAX {
             return Err(WalError::TooLarge { bytes }.into());
@@ -230,13 +232,13 @@ impl State {
         }
     }
 
-    /// Appends records for which room was reserved in this turn.
+    /// Appends records to the WAL. Room for them must have been reserved in this turn.
     pub fn append(&self, drafts: &[Draft], what: WorkKind) -> Result<Rc<Ticket>> {
         self.append_work(drafts, what, true)
     }
 
-    /// The same for records that no client waits for. They are flushed with the next ones that a task waits for, and
-    /// after [`LAZY_FLUSH_NS`] at the latest.
+    /// Appends WAL records that no client waits for, after room was reserved in this turn. They are flushed with the next
+    /// records that a task waits for, or after [`LAZY_FLUSH_NS`] at the latest.
     pub fn append_lazily(&self, drafts: &[Draft], what: WorkKind) -> Result<Rc<Ticket>> {
         self.append_work(drafts, what, false)
     }
@@ -308,7 +310,7 @@ impl State {
         Ok(ticket)
     }
 
-    /// Flushes the log for as long as it works; one task of the core.
+    /// The core's background task that flushes the WAL. It runs until the WAL fails.
     pub async fn flush_loop(self: Rc<State>) {
         let wal = self.wal().clone();
         loop {
@@ -371,8 +373,8 @@ impl State {
         }
     }
 
-    /// Reports to control when the disk is full and when there is space again. Checks for space
-    /// meanwhile. One task of the core.
+    /// The core's background task that tells the control plane when the disk is full and when there is space again. While
+    /// the disk is full, it keeps checking for space.
     pub async fn space_loop(self: Rc<State>) {
         let wal = self.wal().clone();
         let core = self.config.core;
@@ -474,7 +476,7 @@ impl State {
         }
     }
 
-    /// Applies what is durable, in log order; one task of the core.
+    /// The core's background task that applies durable WAL records, in log order.
     pub async fn apply_loop(self: Rc<State>) {
         loop {
             let more = self.to_apply_signal.wait();
@@ -564,7 +566,7 @@ impl State {
         }
     }
 
-    /// Applies the rows of one commit, emits them, and ends the owner.
+    /// Applies the rows of one commit, emits their write events, and finishes the owner of their write intents.
     pub async fn apply_rows(
         &self,
         owner: &Rc<IntentOwner>,

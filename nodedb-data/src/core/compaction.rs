@@ -22,7 +22,7 @@ const MOVE_UNITS: u32 = 10;
 const COPY_BYTES_PER_UNIT: usize = 512;
 
 impl State {
-    /// Compacts sparse segments; one task of the core.
+    /// The core's background task that compacts sparse segments of the row logs.
     pub async fn compaction_loop(self: Rc<State>) {
         loop {
             let released = self.maintenance.released.wait();
@@ -37,8 +37,8 @@ impl State {
         }
     }
 
-    /// Waits until a checkpoint has written most of what is in memory: rows that were moved cannot
-    /// leave it before.
+    /// Waits until a checkpoint has written most of the dirty pages. Rows that compaction has moved cannot be evicted from
+    /// memory before that.
     pub(super) async fn until_written(&self) {
         while self.buffer_pool.wants_checkpoint() {
             self.want_checkpoint();

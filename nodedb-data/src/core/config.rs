@@ -16,67 +16,68 @@ const COLUMNAR_INTERVAL_NS: u64 = 500_000_000;
 /// What a start reads and checks in about a tenth of a second.
 const CHECKPOINT_LOG_BYTES: u64 = 64 << 20;
 
-/// Faults that a core has on purpose, so that the suites can show that they would notice them.
+/// Faults that can be injected into a core, to prove that the test suites would detect them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
-    /// An update of a row is left out of its indexes.
+    /// Updates of rows are not applied to the indexes.
     pub drop_index_updates: bool,
-    /// Writes are answered when they are appended, and not when they are durable.
+    /// Writes are acknowledged when they are appended to the WAL, before they are durable.
     pub acknowledge_early: bool,
-    /// Replay passes over the outcomes of transactions.
+    /// WAL replay skips the outcome records of transactions.
     pub forget_outcomes: bool,
     /// A follower lets the Raft log release a decision before the outcome is in its WAL.
     pub release_decisions_early: bool,
-    /// An update of a user's table cannot be applied.
+    /// Applying an update to a user table fails.
     pub fail_updates: bool,
-    /// A task of the core panics.
+    /// Makes a task of the core panic at the given place.
     pub panics_in: Option<PanicIn>,
-    /// Indexes cannot apply an update of their columns. They can still be built.
+    /// Makes indexes fail when they apply an update of their columns. They can still be built.
     pub in_index: Option<IndexFault>,
 }
 
-/// Where a core panics on purpose.
+/// The place where a test makes a core panic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PanicIn {
-    /// The background task that applies, at the first rows.
+    /// The background task that applies commits panics at the first rows.
     Apply,
-    /// The request that prepares a transaction, once its write intents are placed.
+    /// The request that prepares a transaction panics after it has placed the write intents.
     Prepare,
 }
 
-/// Same on all cores of a run, but for `core`.
+/// The configuration of a core. All cores of a running node have the same values, except for `core`.
 #[derive(Clone, Debug)]
 pub struct CoreConfig {
     pub core: CoreId,
-    /// Cores of this run.
+    /// The number of cores that the node was started with.
     pub cores: u16,
-    /// Shards of the data directory.
+    /// The number of shards in the data directory.
     pub shards: u16,
-    /// Row ids of a collection in the data directory.
+    /// The space of row ids that each collection has in this data directory.
     pub space: IdSpace,
     /// The data directory; the log is in its folder `wal`.
     pub data_dir: PathBuf,
-    /// Of the data directory's manifest: a log of another database is not read.
+    /// The database id from the data directory's manifest. A WAL with another id is not read.
     pub database: u64,
-    /// Number of this start, above that of every start before (`wal::next_epoch`).
+    /// The number of the current server start, which is higher than that of every earlier start (`wal::next_epoch`).
     pub epoch: u32,
-    /// Bytes of versions kept for old snapshots.
+    /// The maximum bytes of row versions that are kept for old snapshots.
     pub history_bytes_max: usize,
-    /// Units of applying after which the shards are checkpointed: what a start would replay.
+    /// The shards are checkpointed after this many pace units were spent on applying commits. It bounds the replay work of
+    /// recovery.
     pub checkpoint_units: u64,
-    /// Bytes of log after which they are.
+    /// The shards are checkpointed after this many bytes of WAL.
     pub checkpoint_log_bytes: u64,
-    /// Bytes of log that wait for the next backup at the most: `emit::retention`.
+    /// The maximum bytes of WAL that are retained for the next backup. See `core::retention`.
     pub backup_log_bytes: u64,
     /// Size limit of the buffer pool. Dirty pages may exceed it: `store::buffer_pool`.
     pub buffer_pool_bytes_max: usize,
-    /// Bytes that indexes, sets of rows and locations may take: `core::memory`.
+    /// The limit for memory that cannot be evicted, in bytes: indexes, sets of rows and row locations. See `core::memory`.
     pub fixed_bytes_max: usize,
-    /// Bytes for those and for the buffer pool together.
+    /// The combined limit for the buffer pool and the memory that cannot be evicted, in bytes.
     pub data_bytes_max: usize,
-    /// Bytes of rows of a load that are logged together at the least.
+    /// The minimum size of a chunk of a bulk load, whose rows are logged together, in bytes.
     pub load_chunk_bytes_min: usize,
-    /// Time between two looks for rows that can be stored column by column: `core::columnar`.
+    /// The interval between checks for rows to convert to columnar storage, in nanoseconds. See `core::columnar`.
     pub columnar_interval_ns: u64,
     /// Test: reads of rows and index pages miss the buffer pool as often as possible.
     pub page_faults: bool,
@@ -84,12 +85,12 @@ pub struct CoreConfig {
     pub small_segments: bool,
     /// Threads for expressions that are too long for a turn. Without them the core computes everything.
     pub offload: Option<Arc<Offload>>,
-    /// Test: what the core does wrong.
+    /// For tests: the faults that are injected into the core.
     pub faults: Faults,
 }
 
 impl CoreConfig {
-    /// The usual settings.
+    /// Creates a configuration with the default settings.
     pub fn new(core: CoreId, cores: u16, shards: u16, data_dir: PathBuf) -> CoreConfig {
         CoreConfig {
             core,

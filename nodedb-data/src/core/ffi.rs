@@ -2,7 +2,7 @@
 
 pub use nodedb_bridge::schedule::thread_cpu_ns;
 
-/// Keeps the calling thread on one processor. A host that forbids it loses only speed.
+/// Pins the calling thread to one processor. If the host forbids that, only performance suffers.
 pub(super) fn pin_to(cpu: usize) {
     // SAFETY: a cpu_set_t is plain bits, for which zeros are the empty set.
     let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };

@@ -36,7 +36,7 @@ const TABLES_IN_A_ROW: usize = 8;
 pub trait CheckedRow {
     fn table(&self) -> &Rc<Table>;
     fn schema(&self) -> SchemaVersion;
-    /// None while a new row has none.
+    /// The row id, or `None` for a new row that has not got one yet.
     fn surrogate(&self) -> Option<Surrogate>;
     /// Gives a new row its id and records the id in the write intent.
     fn name(&mut self, surrogate: Surrogate, owner: &Rc<IntentOwner>);
@@ -109,7 +109,7 @@ impl State {
         Ok(())
     }
 
-    /// The effects of the rows, by table. Their write intents keep other writers out.
+    /// Groups the effects of checked rows by table. The rows' write intents keep other writers out meanwhile.
     pub async fn parts_of<R: CheckedRow>(&self, rows: &[R]) -> Vec<Part> {
         let tables = self.tables_of(rows).await;
         let mut parts: Vec<Option<Part>> = tables.list.iter().map(|_| None).collect();
@@ -143,7 +143,7 @@ impl State {
         }
     }
 
-    /// Gives back the memory of rows.
+    /// Frees a list of rows, over several turns if it is long.
     pub async fn drop_rows<R>(&self, rows: Vec<R>) {
         if rows.len() <= FEW {
             return;
@@ -154,14 +154,14 @@ impl State {
         }
     }
 
-    /// Gives back the memory of a map.
+    /// Frees a map, over several turns if it is large.
     pub async fn drop_map<K: Hash + Eq, V>(&self, mut map: SplitMap<K, V>) {
         while map.drop_some() {
             self.spend(MAP_UNITS).await;
         }
     }
 
-    /// Gives back the memory of effects.
+    /// Frees the row effects of `parts`, over several turns if there are many.
     pub async fn drop_parts(&self, parts: Vec<Part>) {
         for part in parts {
             self.drop_rows(part.effects).await;

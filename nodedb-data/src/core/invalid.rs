@@ -23,8 +23,8 @@ impl State {
         }
     }
 
-    /// Builds what is missing of an index that is public, at a start or on a follower. Where that is impossible, the
-    /// index becomes invalid. Fails only with 58030, which says nothing about the index.
+    /// Finishes building a public index, during recovery or on a follower. If that is impossible, marks the index invalid.
+    /// Fails only with 58030, an I/O error that says nothing about the index.
     pub async fn build_or_invalidate(&self, id: IndexId) -> Result<()> {
         // The index exists nowhere if its table was dropped meanwhile.
         for (table, part) in &self.index_parts(id).unwrap_or_default() {
@@ -41,8 +41,8 @@ impl State {
         Ok(())
     }
 
-    /// Gives up the indexes of a table that have pinned a damaged page. False if there is none. A start builds them
-    /// again. Later they become invalid, because readers may be using them.
+    /// Discards the indexes of a table that have pinned a damaged page. Returns false if there are none. During recovery
+    /// they are rebuilt. After recovery they become invalid instead, because readers may be using them.
     pub async fn give_up_damaged_indexes(&self, table: &Table) -> Result<bool> {
         let mut any = false;
         for index in table.indexes() {

@@ -28,7 +28,7 @@ use snapshot::Snapshot;
 const LAZY_COMMITS_MAX: usize = 128;
 
 impl State {
-    /// Answers `Op::Run`.
+    /// Handles `Op::Run`: runs the key operations of a request atomically.
     pub async fn run_operations(
         &self,
         statement: &Statement,
@@ -75,7 +75,7 @@ impl State {
         }
     }
 
-    /// The same for an open transaction.
+    /// Runs the key operations of an `Op::Run` request inside an open transaction.
     async fn run_within(
         &self,
         statement: &Statement,
@@ -95,7 +95,7 @@ impl State {
         reply.send(Frame::Answers(answers)).await
     }
 
-    /// Answers `Op::Look`.
+    /// Handles `Op::Look`: runs read-only key operations at the statement's snapshot.
     pub async fn look(&self, statement: &Statement, run: &Run, reply: &Reply) -> Result<()> {
         self.check_schema_versions(statement)?;
         let mut source = Snapshot {

@@ -64,8 +64,8 @@ impl State {
         }
     }
 
-    /// Stores the longest values of a large row for a transaction, and returns its stub. Fails with 54000 if the row or
-    /// an index cannot take them, and with 53100 on a full disk.
+    /// Stores the longest values of a large row out of line for a transaction, and returns the row's stub. Fails with 54000
+    /// if the row or an index cannot take the values, and with 53100 on a full disk.
     pub(super) async fn store_large(
         &self,
         task: Task<'_>,
@@ -111,7 +111,8 @@ impl State {
         Ok(stub)
     }
 
-    /// Puts a piece, and writes dirty pages if there are too many. False if the disk was full.
+    /// Stores one piece of an out-of-line value, and writes dirty pages to disk if there are too many. Returns false if the
+    /// disk was full.
     pub(super) async fn put_piece(
         &self,
         table: &Table,
@@ -133,7 +134,7 @@ impl State {
         Box::pin(self.write_out()).await
     }
 
-    /// Replaces a row of a request by its stub, if it is large.
+    /// If a row is too large, stores its longest values out of line and replaces the row by its stub.
     pub(super) async fn shrink(
         &self,
         task: Task<'_>,
@@ -152,7 +153,8 @@ impl State {
         Ok(())
     }
 
-    /// The same for the rows of a load. Also returns the bytes that have moved out of line.
+    /// Replaces the large rows of a bulk load by their stubs. Returns the rows and the number of bytes that were moved out
+    /// of line.
     pub(super) async fn shrink_all(
         &self,
         task: Task<'_>,
@@ -183,8 +185,8 @@ impl State {
         result.map(|()| (shrunk, moved))
     }
 
-    /// Computes a pending rewrite on another thread, from whole rows. The first time, the current row is not locked: if
-    /// its values are freed meanwhile, the rewrite stays unresolved.
+    /// Computes a pending update of a large row on another thread, with its out-of-line values loaded. In the first attempt
+    /// the current row is not locked; if its values are freed meanwhile, the update stays unresolved.
     pub(super) async fn resolve(
         &self,
         task: Task<'_>,
@@ -225,7 +227,7 @@ impl State {
         Ok(())
     }
 
-    /// Frees the unused pieces of a shard; a task of the core.
+    /// The core's background task that frees the unused pieces of out-of-line values in one shard.
     pub async fn free_pieces_loop(self: Rc<State>, shard: ShardId) {
         let log = self.shards[&shard].log.clone();
         let unused = log.borrow().unused();

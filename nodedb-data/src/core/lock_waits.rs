@@ -11,7 +11,7 @@ use std::sync::Arc;
 use nodedb_bridge::plan::LockWait;
 use nodedb_types::{CollectionId, TxnId};
 
-/// Most turns that a request yields to earlier ones (B1).
+/// The maximum number of turns for which a request that wants a row lock yields to earlier waiters (B1).
 pub const DEFERRALS_MAX: usize = 4;
 
 /// A row, and a number that grows with each waiter.
@@ -25,14 +25,14 @@ pub struct LockWaits {
     next: Cell<u64>,
 }
 
-/// An edge of the graph, until this is dropped.
+/// A guard that keeps an edge in the wait-for graph until it is dropped.
 pub struct LockWaitGuard<'a> {
     waits: &'a LockWaits,
     id: u64,
     pub holder: TxnId,
 }
 
-/// A place in the queue of a row, until this is dropped.
+/// A request's place in the lock queue of a row. Dropping it leaves the queue.
 pub struct Ticket<'a> {
     waits: &'a LockWaits,
     place: Place,
@@ -62,12 +62,13 @@ impl LockWaits {
         Ticket { waits: self, place }
     }
 
-    /// Whether no row has a queue.
+    /// Whether no request is queued for any row lock.
     pub fn is_empty(&self) -> bool {
         self.queues.borrow().is_empty()
     }
 
-    /// Whether a row's queue has a request before `own`, or any if there is no ticket.
+    /// Whether another request is ahead of `own` in the lock queue of a row. Without a ticket, whether the queue has any
+    /// request.
     pub fn has_earlier(
         &self,
         table: CollectionId,

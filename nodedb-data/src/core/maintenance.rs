@@ -41,7 +41,7 @@ const _: () = assert!(
 /// What an index that is behind gets beyond a turn that is used up. Else the queries that it slows would starve it.
 const CATCH_UP_UNITS: u32 = UNITS_PER_TURN / 5;
 
-/// Tables that have something to be done.
+/// The queues of tables and indexes that need background maintenance on a core.
 #[derive(Default)]
 pub struct Maintenance {
     /// Changed since their history was last found empty.
@@ -55,18 +55,19 @@ pub struct Maintenance {
     trimmed_to: Cell<CommitTs>,
     /// Tables that were looked at in turn without finding anything, and the snapshot below which.
     fruitless: Cell<(CommitTs, usize)>,
-    /// An index has caught up with rows in this run. The log does not have that work, so a stop saves it.
+    /// Whether an index has caught up with its rows in the background since the core started. That work is not in the WAL,
+    /// so the core saves it in a checkpoint when it stops.
     pub has_caught_up: Cell<bool>,
-    /// Versions were released, so segments of the row logs may have become sparse.
+    /// Signals that old row versions were freed, so segments of the row logs may have become sparse.
     pub released: Signal,
-    /// Rows changed in a table that stores columns.
+    /// Signals that rows have changed in a table with columnar storage.
     pub columnar_changed: Signal,
-    /// These were rows of a load.
+    /// Signals that rows of a bulk load were applied to a table with columnar storage.
     pub loaded: Signal,
 }
 
 impl Maintenance {
-    /// Rows of the table were applied.
+    /// Queues a table for maintenance after changes to its rows were applied.
     pub fn changed(&self, table: &Rc<Table>) {
         if table.has_columns() {
             self.columnar_changed.notify();
@@ -79,14 +80,14 @@ impl Maintenance {
         self.fruitless.take();
     }
 
-    /// The indexes of the table may have background work.
+    /// Queues a table whose indexes may have background work, such as merging.
     pub fn merge_later(&self, table: &Rc<Table>) {
         if !table.is_unmerged.replace(true) {
             self.unmerged.borrow_mut().push_back(table.clone());
         }
     }
 
-    /// The table was dropped; its rows go when nobody reads them any more.
+    /// Queues a dropped table, whose rows are freed once no reader uses them.
     pub fn dropped(&self, table: Rc<Table>) {
         self.aged.borrow_mut().retain(|t| !Rc::ptr_eq(t, &table));
         self.unmerged
@@ -95,14 +96,14 @@ impl Maintenance {
         self.dropped.borrow_mut().push_back(table);
     }
 
-    /// The index was dropped; what it holds goes when nobody reads it any more.
+    /// Queues a dropped index, whose data is freed once no reader uses it.
     pub fn index_dropped(&self, method: SharedIndex) {
         self.dropped_indexes.borrow_mut().push_back(method);
     }
 }
 
 impl State {
-    /// One step of maintenance; true when more could be done at once.
+    /// Runs one step of background maintenance. Returns true if more work is ready at once.
     pub fn maintenance_step(self: &Rc<State>) -> Result<bool> {
         let trimmed = self.trim_step();
         let freed = self.free_step();
@@ -171,8 +172,8 @@ impl State {
         !aged.is_empty()
     }
 
-    /// Releases some of a table's versions that nobody reads, now, for a row that finds no free id;
-    /// false when there are none.
+    /// Immediately frees some row versions of a table that no snapshot reads, because a new row has found no free id.
+    /// Returns false if there are none.
     pub async fn release_some(&self, table: &Table) -> bool {
         let trimmed = table.trim(self.snapshots.oldest(), None, TRIM_PER_TURN);
         self.spend(TRIM_UNITS * trimmed.versions as u32).await;

@@ -38,7 +38,7 @@ pub struct FixedMemory {
 }
 
 impl State {
-    /// Measures a table's fixed memory and adjusts the size of the buffer pool.
+    /// Measures the memory of a table that cannot be evicted, and adjusts the size of the buffer pool.
     pub fn measure(&self, table: &Table) {
         let bytes = match table.is_dropped() {
             true => 0,
@@ -92,7 +92,7 @@ impl State {
         has_space
     }
 
-    /// All pages that can be written have just been.
+    /// Records that all writable pages have just been written, so the pages that are still dirty count as unwritable.
     pub fn note_written(&self) {
         self.fixed_memory.unwritable.set(self.buffer_pool.dirty());
     }
@@ -124,7 +124,8 @@ impl State {
         .with_hint("Delete rows, drop an index, or start the server with more --memory."))
     }
 
-    /// Fails with 53200 when there is no memory for the index entries of the rows of one turn.
+    /// Fails with 53200 if there is no memory for the index entries of these rows. The rows must be few enough to count in
+    /// one turn.
     pub fn check_memory(&self, parts: &[Part]) -> Result<()> {
         let mut more = Growth::default();
         for part in parts {
@@ -133,8 +134,8 @@ impl State {
         self.check_growth(&more)
     }
 
-    /// The same for any number of rows.
-    /// `more`: what was counted before and is not applied yet.
+    /// Fails with 53200 if there is no memory for the index entries of these rows. It counts any number of rows, over
+    /// several turns. `more` holds the growth that was counted earlier and is not applied yet.
     pub async fn check_memory_in_turns(&self, parts: &[Part], more: &mut Growth) -> Result<()> {
         for part in parts {
             for effects in part.effects.chunks(EFFECTS_PER_STEP) {
@@ -180,7 +181,7 @@ impl State {
 /// Rows that are looked at without a pause.
 const EFFECTS_PER_STEP: usize = 64;
 
-/// What writes add to indexes and to sets of rows.
+/// The growth that writes cause in the memory of indexes and row sets.
 #[derive(Clone, Copy, Default)]
 pub struct Growth {
     has_rows: bool,

@@ -94,19 +94,20 @@ const _: () = assert!(
     "both requests and tasks get on in a turn, and tasks before an arrival may end it"
 );
 
-/// What a turn has come to.
+/// The outcome of one turn of a core.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Progress {
     /// There is more to do at once.
     Busy,
-    /// Nothing to do before something arrives, an I/O ends, or this time (nanoseconds) comes;
-    /// [`Core::has_news`] tells what has arrived meanwhile. `worked`: the turn did something.
+    /// The core has nothing to do until a message arrives, an I/O completes, or the time `until_ns` (nanoseconds) is
+    /// reached. [`Core::has_news`] tells whether something has arrived meanwhile. `worked` is true if the turn did any
+    /// work.
     Idle { until_ns: Option<u64>, worked: bool },
-    /// The core cannot go on; the process must not either.
+    /// The core has failed and cannot continue. The process must end too.
     Broken(Failure),
 }
 
-/// What a core shares with the rest of the process.
+/// The state that a core shares with the rest of the process.
 #[derive(Clone)]
 pub struct Shared {
     pub clock: Arc<Clock>,
@@ -118,7 +119,7 @@ pub struct Shared {
 /// The ring of each worker.
 type Requests = Rc<RefCell<Vec<rtrb::Consumer<Request>>>>;
 
-/// One core.
+/// One core of the data plane, with its shards, WAL and tasks. A thread drives it by calling [`Core::step`].
 pub struct Core {
     state: Rc<State>,
     executor: Executor,
@@ -136,7 +137,7 @@ pub struct Core {
 }
 
 impl Core {
-    /// A core that begins with its recovery. `cpu_clock`: CPU time of the calling thread, in
+    /// Creates a core, which begins by running recovery. `cpu_clock` returns the CPU time of the calling thread, in
     /// nanoseconds.
     pub fn new(
         config: CoreConfig,
@@ -222,47 +223,47 @@ impl Core {
         }
     }
 
-    /// True once requests are taken.
+    /// Whether recovery has finished, so that the core accepts requests.
     pub fn is_recovered(&self) -> bool {
         self.state.recovered.get()
     }
 
-    /// Whether it belongs to a cluster node.
+    /// Whether the core belongs to a cluster node.
     pub fn is_replica(&self) -> bool {
         self.state.replication.is_some()
     }
 
-    /// Units that the last turn spent beyond its budget (P2).
+    /// The pace units that the last turn spent beyond its budget (P2).
     pub fn overdrawn(&self) -> u32 {
         self.state.budget.overdrawn()
     }
 
-    /// Bytes of row versions that are held.
+    /// The bytes of row versions that the core's shards hold.
     pub fn row_bytes(&self) -> usize {
         self.state.shards.values().map(Shard::row_bytes).sum()
     }
 
-    /// Which rows and pages are in memory.
+    /// Reports which rows and pages are in the buffer pool.
     pub fn pages(&self) -> PageReport {
         page_report(&self.state.buffer_pool)
     }
 
-    /// Checkpoints of the core's shards so far.
+    /// Returns the checkpoint counters of the core's shards.
     pub fn checkpoints(&self) -> checkpoint::CheckpointStats {
         self.state.checkpoint.stats.get()
     }
 
-    /// Units of applying since the last checkpoints, those of the replay among them.
+    /// The pace units spent on applying records since the last checkpoints, including the replay during recovery.
     pub fn replay_units(&self) -> u64 {
         self.state.checkpoint.replay_units()
     }
 
-    /// What wakes this core.
+    /// The handle with which other threads wake this core.
     pub fn wake(&self) -> &Arc<Wake> {
         &self.wake
     }
 
-    /// Takes no more requests; what was begun goes on.
+    /// Stops accepting new requests. Requests in progress continue.
     pub fn stop_accepting(&mut self) {
         if std::mem::replace(&mut self.accepting, false) && self.is_recovered() {
             self.state.replication.iter().for_each(|r| r.stop());
@@ -275,7 +276,7 @@ impl Core {
         self.state.want_checkpoint();
     }
 
-    /// True when nothing is under way but what waits for more.
+    /// Whether the core has finished all commits and checkpoints in progress, so that only idle tasks remain.
     pub fn is_drained(&self) -> bool {
         let state = &self.state;
         // After a tenure that ended with open work, the disk is left as a crash would leave it.
@@ -291,7 +292,7 @@ impl Core {
                 .is_none_or(|wal| !wal.needs_seal() || wal.failure().is_some())
     }
 
-    /// One turn at `now_ns` of the monotonic clock.
+    /// Runs one turn of the core. `now_ns` is the current time of the monotonic clock.
     pub fn step(&mut self, now_ns: u64) -> Progress {
         let state = self.state.clone();
         self.meter.begin(&state.cpu_clock);
@@ -355,8 +356,7 @@ impl Core {
         }
     }
 
-    /// Whether something arrived since the last step that the core would sleep over: looked at
-    /// after `Wake::prepare_sleep`.
+    /// Whether work has arrived since the last step, so that the core must not sleep. Check it after `Wake::prepare_sleep`.
     pub fn has_news(&self) -> bool {
         (self.takes_requests() && self.requests.borrow().iter().any(|ring| !ring.is_empty()))
             || self.state.waiters.look_at_all()
@@ -365,7 +365,7 @@ impl Core {
             || (self.state.replication.as_ref()).is_some_and(|r| r.has_news())
     }
 
-    /// The core's files; a thread parks in their wait.
+    /// The core's I/O backend. The core's thread parks by waiting on it.
     pub fn io(&self) -> &Rc<IoHandle> {
         &self.state.io
     }

@@ -39,7 +39,7 @@ use crate::store::ids::IdRun;
 const ROW_UNITS: u32 = 12;
 /// Units for looking at ids that are in use.
 const LOOK_UNITS: u32 = 10;
-/// Memory of a row that is held, beside its key and contents, bytes.
+/// The memory overhead of each row that an open transaction holds, besides its key and contents, in bytes.
 pub const ROW_BYTES: usize = 256;
 
 /// Marks a request that writes for a transaction. The transaction cannot end before this is
@@ -97,7 +97,7 @@ impl State {
         open.get(&txn)?.own_rows(table)
     }
 
-    /// The table as the statement sees it.
+    /// Returns the table as the statement sees it, including the uncommitted writes of its own transaction.
     pub fn view(&self, statement: &Statement, table: Rc<Table>) -> Rc<dyn Rows> {
         let Some(transaction_ref) = &statement.transaction_ref else {
             return table;
@@ -108,8 +108,8 @@ impl State {
         }
     }
 
-    /// Shows `see` the row with this key as the statement's transaction has left it. `None`: the
-    /// transaction has not written it; else whether there is one.
+    /// Looks up a key among the uncommitted writes of the statement's transaction, and passes the row to `see`. Returns
+    /// `None` if the transaction has not written the key, and otherwise whether the row exists.
     pub fn find_own(
         &self,
         table: &Table,
@@ -169,7 +169,7 @@ impl State {
         }
     }
 
-    /// Answers `Op::Write` of an open transaction.
+    /// Handles `Op::Write` inside an open transaction: locks and writes rows by key.
     pub async fn write_within(
         &self,
         statement: &Statement,
@@ -210,7 +210,7 @@ impl State {
         reply.send(Frame::Written(written)).await
     }
 
-    /// Answers `Op::Stage` of an open transaction.
+    /// Handles `Op::Stage` inside an open transaction: locks and stores rows that the control plane has computed.
     pub async fn stage_within(
         &self,
         statement: &Statement,
@@ -233,7 +233,7 @@ impl State {
         Ok(())
     }
 
-    /// Answers `Op::Lock`.
+    /// Handles `Op::Lock`: locks rows for an open transaction.
     pub async fn lock_rows(
         &self,
         statement: &Statement,
@@ -257,8 +257,8 @@ impl State {
         reply.send(Frame::Locked(outcomes)).await
     }
 
-    /// Answers `Op::Undo`. A request that was to be the transaction's first one here may have been
-    /// cancelled before it began; the commit asks this core for its vote all the same.
+    /// Handles `Op::Undo`: rolls back statements of an open transaction. It registers the transaction if it is unknown
+    /// here: its first request may have been cancelled before it began, and the commit still asks this core for a vote.
     pub async fn undo(&self, statement: &Statement, undo: Undo) {
         let transaction = self.know(undo.txn, statement);
         self.until_idle(&transaction).await;
@@ -296,7 +296,7 @@ impl State {
         }
     }
 
-    /// Ends a transaction that was never prepared: nothing of it takes effect.
+    /// Aborts a transaction that was never prepared, and discards all its writes.
     pub async fn abort_open(&self, txn: TxnId) {
         let found = self.open.borrow_mut().remove(&txn);
         let Some(transaction) = found else {
@@ -343,7 +343,7 @@ impl Writer<'_> {
         self.transaction_ref.command
     }
 
-    /// Fails when the transaction has ended, or nobody waits for the answer any more.
+    /// Fails if the transaction has ended or the request was cancelled.
     pub fn check(&self) -> Result<()> {
         let is_over = self.transaction().owner.phase() != Phase::Planning;
         match is_over || self.reply.is_cancelled() {
@@ -606,7 +606,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Locks a row for a key operation, and gives it as the transaction has left it.
+    /// Locks a row for a key operation, and returns its newest version, including the transaction's own writes.
     pub async fn read_locked(
         &self,
         table: &Rc<Table>,
@@ -625,8 +625,8 @@ impl Writer<'_> {
         Ok(newest)
     }
 
-    /// Leaves new content with the transaction, in the turn in which the row was found free, or when the
-    /// transaction holds it.
+    /// Stores a row's new content as an uncommitted write, and returns the row id. Call it in the same turn in which the
+    /// row was found unlocked, or when the transaction already holds its lock.
     pub async fn put(
         &self,
         table: &Rc<Table>,
@@ -657,7 +657,7 @@ impl Writer<'_> {
         Ok(self.take_ids(table, 1).await?.first())
     }
 
-    /// The same for up to `most` rows.
+    /// Allocates row ids for up to `most` new rows of a table.
     pub async fn take_ids(&self, table: &Rc<Table>, most: u32) -> Result<IdRun> {
         let state = self.state;
         loop {
@@ -670,7 +670,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Decides on a row by its newest version; true when it is changed.
+    /// Locks a row and applies a write by key to its newest version. Returns true if the row was changed.
     pub async fn write(
         &self,
         table: &Rc<Table>,

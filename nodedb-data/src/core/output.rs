@@ -17,7 +17,7 @@ use super::state::State;
 use crate::large::Purpose;
 use crate::offload::Task;
 
-/// A row to be sent.
+/// A row that a read by key or `RETURNING` sends to the control plane.
 pub struct OutputRow<'a> {
     pub shard: ShardId,
     pub surrogate: Surrogate,
@@ -32,7 +32,8 @@ struct Stub {
     row: Vec<u8>,
 }
 
-/// Collects rows into batches of at most a frame. A row with a wanted out-of-line value is a batch by itself.
+/// Collects rows into Arrow batches that each fit one reply frame. A row with a requested out-of-line value gets a batch of
+/// its own.
 pub struct Output {
     collection: Arc<Collection>,
     columns: Arc<[OutputColumn]>,
@@ -42,7 +43,7 @@ pub struct Output {
 }
 
 impl Output {
-    /// Fails for columns that only a set query has.
+    /// Creates a batch builder for these output columns. Fails for columns that only a set query can produce.
     pub fn new(collection: Arc<Collection>, columns: Arc<[OutputColumn]>) -> Result<Output> {
         let fields = columns
             .iter()
@@ -170,7 +171,7 @@ fn field(collection: &Collection, column: &OutputColumn) -> Result<(String, Data
     })
 }
 
-/// For each row whether the expression is true for it.
+/// Evaluates a predicate on rows, and returns for each row whether it is true.
 pub async fn filter(
     state: &State,
     task: Task<'_>,

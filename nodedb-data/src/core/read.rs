@@ -36,7 +36,7 @@ struct BufferedRow {
 }
 
 impl State {
-    /// Waits until nothing that the statement must see in these tables is still to be applied.
+    /// Waits until all commits to these tables that the statement's snapshot must see are applied.
     pub async fn wait_applied(
         &self,
         tables: &[Rc<Table>],
@@ -53,7 +53,7 @@ impl State {
         }
     }
 
-    /// Answers `Op::Get`.
+    /// Handles `Op::Get`: reads rows by their keys and sends them as batches.
     pub async fn get(&self, statement: &Statement, get: &Get, reply: &Reply) -> Result<()> {
         self.check_schema_versions(statement)?;
         let Some((first, _)) = get.keys.first() else {
@@ -105,7 +105,7 @@ impl State {
         Ok(())
     }
 
-    /// Answers `Op::GetRow`.
+    /// Handles `Op::GetRow`: reads a single row by its key.
     pub async fn get_row(&self, statement: &Statement, get: &GetRow, reply: &Reply) -> Result<()> {
         self.check_schema_versions(statement)?;
         let table = self.table(get.shard, get.collection)?;
@@ -131,7 +131,7 @@ impl State {
         }
     }
 
-    /// Waits until nothing that the statement must see at this key is still to be applied.
+    /// Waits until all commits to this key that the statement's snapshot must see are applied.
     pub async fn wait_key_applied(
         &self,
         table: &Table,
@@ -148,7 +148,7 @@ impl State {
         }
     }
 
-    /// Shows `see` the row with this key that the statement's snapshot sees, if there is one.
+    /// Looks up the row with this key in the statement's snapshot, and passes it to `see` if it exists.
     pub async fn find(
         &self,
         table: &Table,
@@ -182,7 +182,7 @@ impl State {
         Ok(())
     }
 
-    /// Answers `Op::Query`.
+    /// Handles `Op::Query`: runs a set query on this core's shards.
     pub async fn query(
         self: &Rc<State>,
         statement: &Arc<Statement>,
@@ -196,7 +196,7 @@ impl State {
         set::run(query, tables, &context).await
     }
 
-    /// Answers `Op::RankStatistics`.
+    /// Handles `Op::RankStatistics`: sends the statistics of this core's shards that a ranking by text needs.
     pub async fn rank_statistics(
         self: &Rc<State>,
         statement: &Arc<Statement>,

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use nodedb_types::{Failure, Result, SqlState};
 
-/// Shared by all cores of a node.
+/// The flag that makes the node read-only after a failed write or sync. All cores of the node share it.
 #[derive(Clone, Default, Debug)]
 pub struct ReadOnlyFlag(Arc<OnceLock<Failure>>);
 
@@ -36,7 +36,7 @@ impl ReadOnlyFlag {
     }
 }
 
-/// What a writer is told whose rows were on their way to the disk when it failed.
+/// The error for a writer whose rows were being written when the disk failed, so that they may or may not be durable.
 pub fn outcome_unknown(why: &Failure) -> Failure {
     Failure::new(
         SqlState::IoError,

@@ -64,7 +64,7 @@ impl Drop for Stream {
     }
 }
 
-/// Tasks that wait for credit or for their reader to go away; at most one a stream.
+/// The tasks that wait for credit on a reply stream, or for its reader to go away. There is at most one for each stream.
 #[derive(Default)]
 pub struct Waiters {
     by_place: RefCell<BTreeMap<u64, Waiter>>,
@@ -131,12 +131,12 @@ impl Waiters {
         !due.is_empty()
     }
 
-    /// Wakes some whose wait is over; each gets a look every few turns.
+    /// Checks a few of the waiting tasks and wakes those that can continue. Each task is checked every few turns.
     pub fn look(&self) -> bool {
         self.look_at(self.cursor.get(), LOOKS_PER_TURN)
     }
 
-    /// Wakes all whose wait is over; before the core parks.
+    /// Checks all waiting tasks and wakes those that can continue. Called before the core parks.
     pub fn look_at_all(&self) -> bool {
         self.look_at(0, usize::MAX)
     }
@@ -162,7 +162,8 @@ impl Reply {
         }
     }
 
-    /// The same stream for a set query. The reply itself still sends the last frame.
+    /// Returns a sink through which a set query sends frames on this reply stream. The reply itself still sends the last
+    /// frame.
     pub fn sink(&self) -> Box<dyn Sink> {
         Box::new(ReplySink {
             stream: self.stream.clone(),
@@ -174,7 +175,7 @@ impl Reply {
         self.stream.writer.borrow().is_cancelled()
     }
 
-    /// Ends when the reader has gone.
+    /// Waits until the reader of the reply has gone.
     pub async fn cancelled(&self) {
         poll_fn(|context| {
             if self.is_cancelled() {

@@ -25,7 +25,7 @@ use nodedb_types::limits::CONSUMER_LOG_BYTES_MAX;
 use crate::core::state::State;
 use crate::wal::{Chain, Position};
 
-/// What streams need of the chain that a core writes.
+/// Tracks how much of a core's current WAL chain the change streams still need.
 pub struct Retention {
     /// Bytes that all cores have logged since the start.
     logged: Arc<AtomicU64>,
@@ -47,7 +47,7 @@ impl Retention {
         }
     }
 
-    /// Notes how far the chain is: its durable end and the bytes logged in it so far.
+    /// Records the progress of the WAL chain: its durable end, and the total bytes logged in it so far.
     pub fn note(&self, end: Position, bytes: u64) {
         let more = bytes - self.counted.replace(bytes);
         let logged = match more {
@@ -68,7 +68,7 @@ impl Retention {
         needed.map_or(self.segment.get(), |(segment, _)| *segment)
     }
 
-    /// Segments before this one are gone and not asked for again.
+    /// Forgets the WAL segments before `segment`, which have been removed.
     pub fn forget_before(&self, segment: u32) {
         let mut closed = self.closed.borrow_mut();
         while closed.front().is_some_and(|(first, _)| *first < segment) {
@@ -78,8 +78,8 @@ impl Retention {
 }
 
 impl State {
-    /// The most bytes of log that a stream over a collection of this core keeps; 0 without one. Consumers that are
-    /// behind add to it, up to a limit.
+    /// The bytes of WAL to retain for change streams: the largest retention of any stream on this core's tables, or 0
+    /// without streams. Lagging consumers add to it, up to a limit.
     pub fn kept_for_streams(&self) -> u64 {
         let tables = self.shards.values().flat_map(|shard| shard.tables());
         let kept = tables.filter_map(|table| table.emit.get());
@@ -100,10 +100,9 @@ impl State {
         )
     }
 
-    /// Where the part of this core's present chain begins that change streams need: segments that
-    /// end before it may be released as far as they are concerned. With several collections and
-    /// cores each core keeps what streams of its own tables want; every collection has tables on
-    /// every core.
+    /// The position in this core's current WAL chain from which change streams need the log. They do not need segments that
+    /// end before it. Each core considers only the streams of its own tables, which is enough because every collection has
+    /// tables on every core.
     pub fn streams_need_from(&self) -> Position {
         let first = self.retention.first_needed(self.kept_for_streams());
         Position::new(first, 0)
@@ -124,15 +123,15 @@ impl State {
             .min(self.wal().free_bytes() / 4)
     }
 
-    /// Where the part of this core's present chain begins that change streams or backups need.
+    /// The position in this core's current WAL chain from which change streams or backups need the log.
     pub fn log_kept_from(&self) -> Position {
         let streams = self.streams_need_from();
         self.backup_needs_from()
             .map_or(streams, |from| streams.min(from))
     }
 
-    /// The same for each of the chains of earlier starts that exist (those of all cores), with the
-    /// bytes that each of their segments holds.
+    /// For each WAL chain of an earlier server start, returns the position from which change streams or backups need it.
+    /// `chains` lists the existing chains of all cores, with the size of each segment in bytes.
     pub fn older_log_kept_from(&self, chains: &[(Chain, Vec<u64>)]) -> Vec<Position> {
         let streams = self.newest_of_older(chains, self.kept_for_streams());
         let backups = self.newest_of_older(chains, self.kept_for_backups());

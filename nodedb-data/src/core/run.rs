@@ -36,18 +36,19 @@ const OFFER_AFTER_NS: u64 = 50_000;
 /// Longest time that a stopping core waits for its last writes.
 const DRAIN_NS: u64 = 2_000_000_000;
 
-/// Which backend a core's files use.
+/// The I/O backend that a core uses for its files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IoChoice {
     Uring,
     Threads,
 }
 
-/// How a core's thread behaves.
+/// The settings of the thread that runs a core.
 #[derive(Clone, Debug)]
 pub struct ThreadConfig {
     pub io: IoChoice,
-    /// Processors are plenty (cpus >= cores + workers + 1): pin to this one and spin briefly.
+    /// The processor to pin the thread to. Set only if there are enough processors (cpus >= cores + workers + 1); the
+    /// thread then also spins briefly before it parks.
     pub pin_to: Option<usize>,
 }
 
@@ -60,9 +61,8 @@ pub struct CoreThread {
 }
 
 impl CoreThread {
-    /// Starts the thread. `notify` is called once from it: when requests are taken, or when it
-    /// ended before that. `broken` is called when the core cannot go on after it has taken
-    /// requests: nobody will answer those, and the process must end.
+    /// Starts the thread of a core. The thread calls `notify` once: when the core accepts requests, or when it has ended
+    /// before that. It calls `broken` if the core fails later; its requests then get no answer, and the process must end.
     pub fn start(
         config: CoreConfig,
         thread: ThreadConfig,
@@ -235,7 +235,7 @@ fn give_way(thread: &ThreadConfig) {
     }
 }
 
-/// Files of the kind asked for; a write to `wake` ends their wait.
+/// Opens the chosen I/O backend. A signal on `wake` interrupts the backend's wait for I/O.
 pub fn open_io(choice: IoChoice, wake: Option<Arc<Wake>>) -> Result<Box<dyn Io>, Failure> {
     let opened: std::io::Result<Box<dyn Io>> = match choice {
         IoChoice::Uring => UringIo::new(wake).map(|io| Box::new(io) as Box<dyn Io>),

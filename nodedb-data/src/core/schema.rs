@@ -44,7 +44,7 @@ const PUBLISH_ROWS: u64 = 1_000;
 const PROGRESS_ROWS: u64 = 1024;
 
 impl State {
-    /// Answers `Op::Schema`.
+    /// Handles `Op::Schema`: runs one step of a schema change on this core.
     pub async fn schema(&self, step: SchemaStep, reply: &Reply) -> Result<()> {
         let record = match step {
             SchemaStep::CreateCollection(collection) => return self.define(collection).await,
@@ -168,8 +168,8 @@ impl State {
         opened.borrow().check_valid()
     }
 
-    /// Logs a step for every shard and applies it. A step too large for one frame goes in several;
-    /// then a crash may leave it on some of the shards, and control makes it whole or undoes it.
+    /// Logs a step of a schema change for every shard of this core, and applies it. A step that is too large for one WAL
+    /// frame uses several. A crash may then leave it on only some shards, and the control plane completes or undoes it.
     pub async fn log_schema(&self, record: SchemaRecord) -> Result<()> {
         let mut payload = Vec::new();
         encode_step(&record, &mut payload)?;
@@ -189,7 +189,7 @@ impl State {
         Ok(())
     }
 
-    /// A step takes effect in some shards.
+    /// Applies one step of a schema change to the given shards.
     pub fn apply_schema(&self, shards: &[ShardId], record: &SchemaRecord) -> Result<()> {
         let mut catalog = self.catalog.borrow_mut();
         match record {
@@ -246,7 +246,7 @@ impl State {
         Ok(())
     }
 
-    /// The index on every shard of this core.
+    /// Returns the part of an index on each shard of this core, with its table.
     pub fn index_parts(&self, id: IndexId) -> Result<Vec<(Rc<Table>, TableIndex)>> {
         let tables = self.shards.values().flat_map(|s| s.tables());
         let parts: Vec<_> = tables
@@ -292,7 +292,7 @@ impl State {
         reply.send(Frame::Progress { done, total: done }).await
     }
 
-    /// Builds what is missing of an index, without a client that waits for it.
+    /// Finishes building an index on all shards of this core, when no client is waiting for it.
     pub async fn build_whole(&self, id: IndexId) -> Result<()> {
         for (table, part) in &self.index_parts(id)? {
             self.build_part(table, part).await?;
@@ -300,7 +300,7 @@ impl State {
         Ok(())
     }
 
-    /// Builds what is missing of an index on one shard.
+    /// Finishes building an index on one shard.
     pub(super) async fn build_part(&self, table: &Rc<Table>, part: &TableIndex) -> Result<()> {
         while !table.is_dropped() && self.build_step(table, part, &mut 0).await? {}
         self.measure(table);
@@ -335,7 +335,7 @@ impl State {
         Ok(())
     }
 
-    /// Brings the next rows into the index; false when it is complete.
+    /// Adds the next rows to an index that is being built. Returns false when the index is complete.
     pub async fn build_step(
         &self,
         table: &Rc<Table>,
@@ -380,8 +380,8 @@ impl State {
         Ok(true)
     }
 
-    /// The indexes for `Op::Report`. An index is public when it is so on every
-    /// shard here.
+    /// Returns the indexes that this core has, for `Op::Report`. An index counts as public only if it is public on every
+    /// shard of the core.
     pub fn known_indexes(&self) -> Vec<Arc<Index>> {
         let mut known: Vec<Arc<Index>> = Vec::new();
         for table in self.shards.values().flat_map(|s| s.tables()) {

@@ -34,7 +34,8 @@ const FOLDER: &str = "set-aside";
 const HEADER: &[u8] = b"NDBASIDE\x01\0\0\0";
 
 impl State {
-    /// Sets a table aside because a committed record cannot be applied. Returns a failure that must stop the core.
+    /// Sets a table aside because a committed record cannot be applied to it. Fails with `failure` if the table is a system
+    /// table or the failure is not specific to it; the core must then stop.
     pub fn set_table_aside(&self, table: &Table, failure: Failure) -> Result<()> {
         if table.id.is_system() || !is_of_table(&failure) {
             return Err(failure);
@@ -47,7 +48,7 @@ impl State {
         Ok(())
     }
 
-    /// Sets a table aside, unless it has been dropped.
+    /// Sets aside a collection's table in one shard after a failure, unless the table has been dropped.
     pub fn set_collection_aside(
         &self,
         shard: ShardId,
@@ -75,7 +76,7 @@ impl State {
         }
     }
 
-    /// Tells the other cores and the log of a table that has just been marked or loaded with a mark.
+    /// Reports a table that has just been set aside, or was loaded in that state, to the other cores and to the server log.
     pub fn announce_set_aside(&self, table: &Table) {
         let Some(mark) = table.set_aside_mark() else {
             return;
@@ -108,7 +109,7 @@ impl State {
         })
     }
 
-    /// Fails with XX001 while a shard of this core has a table set aside: the backup would lack its rows.
+    /// Fails with XX001 while a shard of this core has a table set aside, because a backup would lack its rows.
     pub fn check_whole_for_backup(&self) -> Result<()> {
         let mut tables = self.shards.values().flat_map(Shard::tables);
         let checked = tables.try_for_each(|table| table.check_usable());
@@ -119,7 +120,7 @@ impl State {
         })
     }
 
-    /// Fails for an update of a user's table if a test has asked for that.
+    /// Injects a failure for an update of a user table, if a test has enabled that fault.
     pub fn planted_failure(&self, table: &Table, effects: &[RowEffect]) -> Result<()> {
         let is_update = |effect: &RowEffect| effect.op == EventOp::Update;
         match self.config.faults.fail_updates
@@ -131,7 +132,8 @@ impl State {
         }
     }
 
-    /// Copies out the records of the tables that have skipped some. A checkpoint calls it after it has taken its snapshot.
+    /// Copies the WAL records of the tables that are set aside and have skipped records, to preserve them. A checkpoint
+    /// calls this after it has taken its snapshot.
     pub async fn copy_out_skipped(&self, shard: &Shard) -> Result<()> {
         for table in shard.tables().iter().filter(|table| table.take_copy_due()) {
             if let Err(failure) = self.copy_out(shard, table.id).await {

@@ -60,49 +60,49 @@ pub struct State {
     pub waiters: Rc<Waiters>,
     pub doorbells: Doorbells,
     pub emitter: Emitter,
-    /// What change streams need of the log that is being written.
+    /// Tracks how much of the current WAL the change streams still need.
     pub retention: Retention,
     pub upcalls: RefCell<rtrb::Producer<Upcall>>,
     pub upcall_wake: Arc<Wake>,
-    /// Upcalls that found the ring full.
+    /// The upcalls to the control plane that wait for room in the ring.
     pub upcalls_waiting: RefCell<VecDeque<Upcall>>,
     pub shards: BTreeMap<ShardId, Shard>,
     pub catalog: RefCell<BTreeMap<CollectionId, Arc<Collection>>>,
     /// The tables that any core of the node has set aside.
     pub set_aside: Arc<SetAsideList>,
-    /// When the last index was added. A row that was checked before may not fit it.
+    /// The timestamp at which the last index was added. A row that was checked before then may not be valid for that index.
     pub index_added_ts: Cell<CommitTs>,
-    /// Set at the end of the recovery.
+    /// The core's write-ahead log. It is set at the end of recovery.
     pub wal: OnceCell<Rc<Wal<Work>>>,
-    /// Durable work in log order, with the ticket of each.
+    /// The appends that are durable and wait to be applied, in log order, each with its ticket.
     pub to_apply: RefCell<VecDeque<crate::wal::Durable<Work>>>,
     pub to_apply_signal: Signal,
-    /// Something was applied or discarded, a write intent was released, or a transaction was
-    /// decided.
+    /// Signals that work was applied or discarded, a write intent was released, or a transaction was decided.
     pub changed: Signal,
-    /// Owners that are logged, prepared or decided and not yet emitted: they hold `low` down.
+    /// The owners of write intents whose rows are logged, prepared or decided, but not yet emitted as events. They hold
+    /// back the watermark `low`.
     pub active: RefCell<Vec<Rc<IntentOwner>>>,
-    /// Those that have not voted yet, or whose outcome is not logged here yet.
+    /// The transactions in two-phase commit that have not voted yet, or whose outcome is not yet logged on this core.
     pub transactions: RefCell<BTreeMap<TxnId, Rc<Transaction>>>,
-    /// Those that are still being written, by clients that take their time.
+    /// The open transactions, in which clients may still write. They can last a long time.
     pub open: RefCell<BTreeMap<TxnId, Rc<Transaction>>>,
-    /// Batches of key operations that are being planned.
+    /// The queue that lets batches of key operations be planned one at a time.
     pub batches: Queue,
     pub hints: KeyHints,
     pub lock_waits: LockWaits,
     pub maintenance: Maintenance,
     pub fixed_memory: FixedMemory,
-    /// Committed loads that are being applied.
+    /// The number of committed bulk loads that are being applied.
     pub loads_applied: Cell<u32>,
-    /// Checks under way that need rows and indexes to hold still.
+    /// The number of running checks that have paused the applying of commits, so that rows and indexes do not change.
     pub apply_held: Cell<u32>,
     pub apply_released: Signal,
     pub cpu_clock: Box<dyn Fn() -> u64>,
-    /// Set when the core cannot go on.
+    /// The failure that has stopped the core, if any.
     pub broken: RefCell<Option<Failure>>,
     pub recovered: Cell<bool>,
     pub in_doubt: RefCell<InDoubt>,
-    /// Only on a cluster node.
+    /// The core's replication state. `None` unless the node is part of a cluster.
     pub replication: Option<Replication>,
 }
 
@@ -113,7 +113,8 @@ impl State {
             .expect("the log is open once the recovery is over")
     }
 
-    /// The shard, which this core owns; else the request was sent to the wrong core.
+    /// Returns a shard of this core. Fails with an internal error if the core does not own it, which means that the request
+    /// was misrouted.
     pub fn shard(&self, id: ShardId) -> Result<&Shard> {
         self.shards.get(&id).ok_or_else(|| {
             Failure::internal(format!("shard {id} is not on core {}", self.config.core))
@@ -129,7 +130,7 @@ impl State {
         Ok(table)
     }
 
-    /// The tables of a collection on this core, by shard, or the one of `only`.
+    /// Returns a collection's table in each shard of this core, or only in the shard `only`.
     pub fn tables(
         &self,
         collection: CollectionId,
@@ -157,13 +158,14 @@ impl State {
         Ok(())
     }
 
-    /// A timestamp for a commit; `low` is held below it first.
+    /// Takes a new commit timestamp, after holding the event watermark `low` below it.
     pub fn next_ts(&self) -> CommitTs {
         self.emitter.hold_low(self.clock.now());
         self.clock.next()
     }
 
-    /// Waits for `event`, the reader's departure or the statement's deadline.
+    /// Waits for `event`, and speeds up the WAL flush that it may depend on. Fails if the request is cancelled or the
+    /// statement's deadline passes first.
     pub async fn wait_for(
         &self,
         event: impl Future<Output = ()>,
@@ -175,7 +177,8 @@ impl State {
         self.wait_unhurried(event, statement, reply).await
     }
 
-    /// The same for an event that does not depend on the records that have been appended so far.
+    /// Waits for an `event` that does not depend on the WAL records appended so far, so no flush is forced. Fails if the
+    /// request is cancelled or the statement's deadline passes first.
     pub async fn wait_unhurried(
         &self,
         event: impl Future<Output = ()>,
@@ -195,7 +198,7 @@ impl State {
         Ok(())
     }
 
-    /// Sends an upcall now or when there is room.
+    /// Sends an upcall to the control plane, or queues it until the ring has room.
     pub fn upcall(&self, upcall: Upcall) {
         self.upcalls_waiting.borrow_mut().push_back(upcall);
         self.send_upcalls();
@@ -230,30 +233,31 @@ impl State {
         }
     }
 
-    /// The core stops with this failure.
+    /// Stops the core with this failure. An earlier failure takes precedence.
     pub fn break_with(&self, failure: Failure) {
         self.broken.borrow_mut().get_or_insert(failure);
     }
 
-    /// Enters an owner whose rows are in the log.
+    /// Registers an owner of write intents as active, once its rows are in the WAL.
     pub fn enter(&self, owner: &Rc<IntentOwner>) {
         self.active.borrow_mut().push(owner.clone());
     }
 
-    /// The owner's rows have been emitted or discarded.
+    /// Removes an owner of write intents from the active list, after its rows were emitted or discarded.
     pub fn leave(&self, owner: &Rc<IntentOwner>) {
         self.active.borrow_mut().retain(|o| !Rc::ptr_eq(o, owner));
     }
 
-    /// Tells the other cores from which transaction on this one may have to look up decisions.
+    /// Publishes this core's oldest unfinished transaction, so that the other cores know which commit decisions it may
+    /// still look up.
     pub fn publish_open(&self) {
         let transactions = self.transactions.borrow();
         let oldest = transactions.keys().next().copied();
         self.watermarks.publish_open(self.config.core, oldest);
     }
 
-    /// Publishes the timestamp below which every commit of this core was emitted, and how far its
-    /// log is durable.
+    /// Publishes the watermark below which every commit of this core has been emitted, and the position up to which its WAL
+    /// is durable.
     pub fn publish_low(&self) {
         let active = self.active.borrow();
         let low = active.iter().filter_map(|o| o.lower_bound()).min();
@@ -263,12 +267,12 @@ impl State {
         self.emitter.publish(low, end);
     }
 
-    /// Waits for the end of a logged piece of work.
+    /// Waits until the WAL records of `ticket` are applied or have failed.
     pub async fn finished(&self, ticket: &Rc<Ticket>) -> Result<()> {
         ticket.wait().await
     }
 
-    /// Waits while a check holds rows and indexes still.
+    /// Waits while a running check has paused the applying of commits.
     pub async fn apply_allowed(&self) {
         while self.apply_held.get() > 0 {
             self.apply_released.wait().await;
@@ -287,19 +291,19 @@ impl State {
         }
     }
 
-    /// Spends units of the turn and lets the next one begin when they are gone.
+    /// Charges pace units to the current turn, and yields until the next turn if its budget is used up.
     pub async fn spend(&self, units: u32) {
         if !self.budget.spend(units) {
             self.budget.turn().await;
         }
     }
 
-    /// Microseconds since 1970, by which rows expire.
+    /// The current time in microseconds since 1970, used to decide whether rows have expired.
     pub fn now_us(&self) -> i64 {
         self.clock.time().unix_us()
     }
 
-    /// Spends units on work that cannot be cancelled. A large amount is spread over several turns.
+    /// Charges pace units for work that cannot be cancelled. A large amount is spread over several turns.
     pub async fn spend_large(&self, mut units: u32) {
         while units > UNITS_PER_TURN {
             self.spend(UNITS_PER_TURN).await;
@@ -335,7 +339,8 @@ impl Host for State {
     }
 }
 
-/// A plan that was made for another schema: control plans again.
+/// The retryable 40001 error for a plan that was made for another schema version. The control plane then plans the
+/// statement again.
 pub fn stale_schema(collection: CollectionId) -> Failure {
     Failure::new(
         SqlState::SerializationFailure,

@@ -11,7 +11,7 @@ use crate::executor::LocalFuture;
 use crate::offload::Host;
 
 impl State {
-    /// Begins when the core takes the request from its ring.
+    /// Begins the tracing span of a request. Called when the core takes the request from its ring.
     pub(super) fn span_of(&self, op: &Op, parent: &Parent) -> Span {
         let mut span = parent.child(format!("core {}", op.name()), SpanKind::Internal);
         span.text("nodedb.plane", "data");
@@ -24,7 +24,7 @@ impl State {
     }
 }
 
-/// The same task, which ends the span with the CPU time that it has taken.
+/// Wraps a task so that it ends `span` when it completes, and records its CPU time in the span.
 pub(super) fn traced(state: Rc<State>, mut span: Span, mut task: LocalFuture) -> LocalFuture {
     Box::pin(async move {
         let mut cpu_ns = 0;

@@ -66,11 +66,12 @@ enum Stage {
     Prepared,
 }
 
-/// What this core keeps of a transaction.
+/// The state of a transaction on one core.
 pub struct Transaction {
     pub id: TxnId,
     pub owner: Rc<IntentOwner>,
-    /// [`ActorId::SYSTEM`] while only a rollback to a savepoint has reached this core.
+    /// The actor that is recorded with the transaction's writes. It is [`ActorId::SYSTEM`] as long as this core has
+    /// received only a rollback to a savepoint.
     pub actor: Cell<ActorId>,
     stage: Cell<Stage>,
     /// The clock when it voted.
@@ -80,7 +81,7 @@ pub struct Transaction {
     prepared_at: RefCell<Vec<PreparedAt>>,
     account: Option<Arc<MemoryAccount>>,
     charged: Cell<usize>,
-    /// A client's transaction, with the rows that it has locked and written.
+    /// Whether this is a client's open transaction, which keeps the rows that it has locked and written.
     pub is_open: bool,
     own: RefCell<BTreeMap<(ShardId, CollectionId), OwnTable>>,
     indexes_seen: IndexesSeen,
@@ -94,7 +95,7 @@ pub struct Transaction {
     values: RefCell<Vec<Reservation>>,
     /// Its rows have left memory and are in the log.
     is_out: Cell<bool>,
-    /// Requests that write for it now, and the end of them.
+    /// The number of requests that are currently writing for this transaction.
     pub busy: Cell<u32>,
     pub idle: Signal,
 }
@@ -103,7 +104,7 @@ pub struct Transaction {
 /// changes nothing.
 type HeldRow = (Option<CommandNumber>, Rc<Table>, Arc<[u8]>);
 
-/// What an open transaction holds in one table.
+/// The rows that an open transaction has locked or written in one table.
 #[derive(Clone)]
 pub struct OwnTable {
     pub table: Rc<Table>,
@@ -158,7 +159,7 @@ impl Drop for Transaction {
 }
 
 impl OwnTable {
-    /// Undoes a step in the write intents too.
+    /// Updates the table's write intents after a step of the transaction was undone.
     pub fn give_back(&self, undone: Undone, owner: &Rc<IntentOwner>) {
         let mut intents = self.table.intents.borrow_mut();
         match undone {
@@ -174,7 +175,8 @@ impl OwnTable {
 }
 
 impl Transaction {
-    /// False for a recovered transaction, and for a chunk of a load, which is prepared long before its commit.
+    /// Whether a client is running this transaction. False for a recovered transaction, and for a chunk of a load, which is
+    /// prepared long before its commit.
     pub fn has_client(&self) -> bool {
         self.account.is_some()
     }
@@ -204,21 +206,21 @@ impl Transaction {
         }
     }
 
-    /// A client's transaction. What it holds is charged to `account`.
+    /// Creates a client's open transaction. The memory of its rows is charged to `account`.
     pub fn open(id: TxnId, actor: ActorId, account: Arc<MemoryAccount>) -> Transaction {
         let mut transaction = Transaction::new(id, actor, Some(account));
         transaction.is_open = true;
         transaction
     }
 
-    /// The rows that it holds in a table, if there are any.
+    /// Returns the rows that the transaction has locked or written in a table, if any.
     pub fn own_rows(&self, table: &Table) -> Option<Rc<RefCell<OwnRows>>> {
         let own = self.own.borrow();
         own.get(&(table.shard, table.id))
             .map(|own| own.rows.clone())
     }
 
-    /// The same for a table in which it is about to lock a row.
+    /// Returns the transaction's own rows in a table, creating an empty set if needed. Called before it locks a row there.
     pub fn enter_table(&self, table: &Rc<Table>) -> Rc<RefCell<OwnRows>> {
         let mut own = self.own.borrow_mut();
         let new = || OwnTable {
@@ -230,7 +232,7 @@ impl Transaction {
         entry.rows.clone()
     }
 
-    /// Holds a row beside others, from a statement on.
+    /// Takes a shared lock on a row, on behalf of the statement with the number `command`.
     pub fn share(&self, table: &Rc<Table>, key: &Arc<[u8]>, lock: Lock, command: CommandNumber) {
         if table.intents.borrow_mut().share(key, &self.owner, lock) {
             let held = (Some(command), table.clone(), key.clone());
@@ -238,7 +240,8 @@ impl Transaction {
         }
     }
 
-    /// Lets go of the row that was shared last, if a statement from this number on did so.
+    /// Releases the most recent shared row lock, if a statement numbered `from` or later took it. Returns whether it
+    /// released one.
     pub fn unshare_last(&self, from: CommandNumber) -> bool {
         let mut held = self.held.borrow_mut();
         let Some((_, table, key)) = held.pop_if(|(command, ..)| *command >= Some(from)) else {
@@ -256,7 +259,8 @@ impl Transaction {
         self.own.take().into_values().collect()
     }
 
-    /// A transaction whose Prepare was found in the log. `parts`: unless they are too many to be held.
+    /// Recreates a transaction whose Prepare records were found in the WAL. `parts` has its rows, or is `None` if they are
+    /// too many to keep in memory.
     pub fn recovered(
         id: TxnId,
         actor: ActorId,
@@ -276,18 +280,18 @@ impl Transaction {
         self.is_out.get()
     }
 
-    /// What its commit changes here.
+    /// The row changes that the transaction's commit makes on this core, by table.
     pub fn parts(&self) -> Rc<Vec<Part>> {
         self.parts.borrow().clone()
     }
 
-    /// It has voted, and its outcome is not logged or not any more.
+    /// Puts the transaction into the prepared phase: it has voted, but its outcome is not in the WAL.
     pub fn reopen(&self) {
         let voted = Phase::Prepared(Some(self.prepare_ts.get()));
         self.owner.set_phase(voted);
     }
 
-    /// Charges bytes to the account of the statement that staged first, until this is dropped.
+    /// Charges memory to the account of the statement that first staged rows, until the transaction is dropped.
     pub fn charge(&self, bytes: usize) -> Result<()> {
         if let Some(account) = &self.account {
             account.charge(bytes)?;
@@ -304,7 +308,7 @@ impl Transaction {
         }
     }
 
-    /// A Prepare record of the transaction is durable.
+    /// Records that Prepare records of the transaction are durable in the WAL frame at `at`.
     pub fn note_prepared(&self, lsns: &[(ShardId, Lsn)], chain: ChainId, at: Position) {
         let mut prepared_at = self.prepared_at.borrow_mut();
         for &(shard, lsn) in lsns {
@@ -312,17 +316,18 @@ impl Transaction {
         }
     }
 
-    /// Its outcome is durable and took effect here: its Prepare records are not needed any more.
+    /// Records that the transaction's outcome is durable and applied on this core, so its Prepare records are no longer
+    /// needed.
     pub fn note_finished(&self) {
         self.prepared_at.borrow_mut().clear();
     }
 
-    /// Whether rows of it in the shard are logged and wait for its outcome.
+    /// Whether the transaction has logged rows in this shard that wait for its outcome.
     pub fn is_prepared_in(&self, shard: ShardId) -> bool {
         self.prepared_at.borrow().iter().any(|p| p.shard == shard)
     }
 
-    /// The first frame that has rows of it, while they wait for its outcome.
+    /// The WAL position of the transaction's first Prepare record. `None` if no logged rows wait for its outcome.
     pub fn first_frame(&self) -> Option<Position> {
         let prepared = self.prepared_at.borrow();
         prepared
@@ -332,7 +337,7 @@ impl Transaction {
             .min()
     }
 
-    /// The records of its outcome: one for each shard that it has prepared.
+    /// Builds the WAL records for the transaction's outcome: one for each shard in which it has prepared rows.
     pub fn outcome_records(&self, outcome: Outcome) -> Vec<Draft> {
         let (kind, commit_ts) = match outcome {
             Outcome::Committed(ts) => (RecordKind::Decided, ts),
@@ -353,7 +358,7 @@ impl Transaction {
 }
 
 impl State {
-    /// Answers `Op::Stage`.
+    /// Handles `Op::Stage`: stores rows of a transaction on this core until it is prepared.
     pub async fn stage(
         &self,
         statement: &Statement,
@@ -398,7 +403,8 @@ impl State {
         Ok(())
     }
 
-    /// Answers `Op::Prepare`: a vote, or the reason for voting no.
+    /// Handles `Op::Prepare`, the first phase of two-phase commit. Replies with a vote, or fails with the reason for voting
+    /// no.
     pub async fn prepare(
         &self,
         statement: &Statement,
@@ -581,7 +587,7 @@ impl State {
         checked
     }
 
-    /// Lets go of the rows that a transaction has only locked. It is over.
+    /// Releases the rows that a finished transaction has locked but not written.
     pub async fn release_held(&self, transaction: &Transaction) {
         let held = transaction.held.take();
         let owner = &transaction.owner;
@@ -739,7 +745,7 @@ impl State {
         })
     }
 
-    /// Answers `Op::CommitDecision`.
+    /// Handles `Op::CommitDecision`: logs the decision to commit a transaction, and waits until it is durable.
     pub async fn decide(&self, statement: &Statement, decide: &CommitDecision) -> Result<()> {
         let first = self.decision(decide.txn, &decide.participants, statement.actor)?;
         let mut none = Vec::new();
@@ -820,7 +826,8 @@ pub fn locked() -> Failure {
     .retryable()
 }
 
-/// Fails with 40001 (retry) when a stream began to be kept while the rows were being drafted.
+/// Fails with 40001 (retry) if rows lack the before images that a change stream needs, because the stream began while their
+/// WAL records were being built.
 pub fn check_before_images(parts: &[Part]) -> Result<()> {
     let lacks = |e: &RowEffect| e.op != EventOp::Insert && e.before.is_none();
     let incomplete = |p: &&Part| p.table.emit.get().is_some() && p.effects.iter().any(lacks);

@@ -9,7 +9,7 @@ const UNTOLD_NS: u64 = 200_000;
 /// What giving the processor away or a sleep between two turns takes, nanoseconds: a guess, usually ample.
 const BETWEEN_NS: u64 = 5_000;
 
-/// Counts of turns by length, and the sums of their lengths.
+/// Histograms of the CPU time and wall time of a core's turns, with the total of each.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Turns {
     pub cpu: [u64; 6],
@@ -31,13 +31,12 @@ fn class(ns: u64) -> usize {
     BOUNDS_US.partition_point(|bound| ns > bound * 1000)
 }
 
-/// Tells a turn's CPU time and asks for the thread's seldom, for to ask is a system call.
+/// Estimates the CPU time of each turn while rarely reading the thread's CPU clock, which is a system call.
 ///
-/// A turn that is in the first class by its wall time is there by its CPU time too, and nothing is
-/// asked. Of a longer one it is told what the thread has used since it asked last, or its wall time
-/// if that is less: never less than the turn has used. What is told too much, for short turns before
-/// it, is [`UNTOLD_NS`] at the most, provided that what the thread does between turns takes no
-/// more than [`BETWEEN_NS`], which nobody measures.
+/// If a turn's wall time falls into the first histogram bucket, so does its CPU time, and the clock is not read. A longer
+/// turn is charged the CPU time since the last reading, or its wall time if that is less. So the estimate is never too low.
+/// It is too high by at most [`UNTOLD_NS`], the time of earlier short turns. This assumes that the thread's work between
+/// turns, which is not measured, takes at most [`BETWEEN_NS`].
 #[derive(Debug, Default)]
 pub struct Meter {
     /// CPU time when it was asked for last.
@@ -47,7 +46,7 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// A turn begins. `clock`: the thread's CPU time, nanoseconds.
+    /// Marks the start of a turn. `clock` returns the thread's CPU time, in nanoseconds.
     pub fn begin(&mut self, clock: impl FnOnce() -> u64) {
         if self.told_ns.is_none() || self.untold_ns > UNTOLD_NS {
             self.told_ns = Some(clock());
@@ -55,7 +54,7 @@ impl Meter {
         }
     }
 
-    /// The turn has ended after `wall_ns`; gives its CPU time.
+    /// Marks the end of a turn that took `wall_ns` of wall time, and returns its estimated CPU time in nanoseconds.
     pub fn end(&mut self, wall_ns: u64, clock: impl FnOnce() -> u64) -> u64 {
         if class(wall_ns) == 0 {
             self.untold_ns += wall_ns;
@@ -70,7 +69,7 @@ impl Meter {
         used.min(wall_ns)
     }
 
-    /// The thread does something else before the next turn.
+    /// Accounts for other work that the thread does before the next turn.
     pub fn pause(&mut self) {
         self.untold_ns += BETWEEN_NS;
     }

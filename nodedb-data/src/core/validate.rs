@@ -24,7 +24,7 @@ use crate::shard::intent::Phase;
 use crate::shard::table::Table;
 
 impl State {
-    /// Answers `Op::Validate`.
+    /// Handles `Op::Validate`: checks that the reads of a serializable transaction still hold at its commit timestamp.
     pub async fn validate(
         self: &Rc<State>,
         statement: &Arc<Statement>,

@@ -46,11 +46,11 @@ const CHECK_UNITS: u32 = 10;
 pub struct PlannedRow {
     pub table: Rc<Table>,
     pub key: Arc<[u8]>,
-    /// The newest version, which this change follows.
+    /// The newest version of the row, on which this change is based. `None` for a new row.
     pub base: Option<NewestVersion>,
     pub after: Option<Arc<[u8]>>,
     pub surrogate: Option<Surrogate>,
-    /// It is locked and stays as it is.
+    /// Whether the row is only locked, and stays unchanged.
     pub is_held: bool,
 }
 
@@ -68,11 +68,11 @@ pub struct Plan<'a> {
     by_key: Option<ByKey>,
     /// Rows that are only locked, until the others are logged.
     held: Vec<PlannedRow>,
-    /// The answer does not wait for the flush.
+    /// Whether the reply is sent without waiting for the WAL flush.
     pub is_lazy: bool,
 }
 
-/// A plan whose records are in the log's open group.
+/// A write plan whose records have been appended to the WAL's current commit group.
 pub struct Logged<'a> {
     plan: Plan<'a>,
     commit_ts: CommitTs,
@@ -97,7 +97,7 @@ impl Drop for Plan<'_> {
 }
 
 impl State {
-    /// Answers `Op::Write`.
+    /// Handles `Op::Write`: writes a batch of rows by key, either as an autocommit or inside an open transaction.
     pub async fn write(
         &self,
         statement: &Statement,
@@ -137,8 +137,8 @@ impl State {
         }
     }
 
-    /// Waits until the rows that a decision depends on are durable. False when one of them was
-    /// aborted: the decision must be made again.
+    /// Waits until the logged rows that a write was computed from are durable. Returns false if one of them was aborted;
+    /// the write must then be computed again.
     pub async fn are_durable(
         &self,
         dependencies: &Dependencies,
@@ -189,15 +189,15 @@ impl State {
         Ok(Some(plan))
     }
 
-    /// Whether an explicit transaction holds the row, which may last long. Control then waits for
-    /// the row in a way that can be cancelled.
+    /// Whether an explicit transaction holds the lock of the row, which may last long. The control plane then waits for the
+    /// row in a way that can be cancelled.
     pub fn is_held_open(&self, table: &Table, key: &[u8]) -> bool {
         let holder = table.intents.borrow().holder(key);
         holder.is_some_and(|txn| self.open.borrow().contains_key(&txn))
     }
 
-    /// Logs a plan. `None` when a row that it depends on was aborted, or an index was added: the plan
-    /// must be made again.
+    /// Appends the records of a write plan to the WAL. Returns `None` if a row that it depends on was aborted or an index
+    /// was added; the write must then be planned again.
     pub async fn log_plan<'a>(
         &self,
         mut plan: Plan<'a>,
@@ -265,7 +265,7 @@ impl State {
         Ok(())
     }
 
-    /// The records of the effects, but for their timestamp.
+    /// Builds the WAL records for the effects in `parts`, without their commit timestamp.
     pub async fn drafts(&self, parts: &[Part], statement: &Statement) -> Vec<Draft> {
         let mut drafts = Vec::with_capacity(parts.len());
         for part in parts {
@@ -304,7 +304,7 @@ impl Plan<'_> {
         }
     }
 
-    /// Whether there is anything to be logged.
+    /// Whether the plan changes any row, so that there is something to log.
     pub fn changes(&self) -> bool {
         self.rows.iter().any(PlannedRow::changes)
     }
@@ -511,7 +511,7 @@ impl CheckedRow for PlannedRow {
     }
 }
 
-/// The effect of a change from `base` to `after`, which are not both nothing.
+/// Builds the effect (insert, update or delete) that changes a row from `base` to `after`. They must not both be `None`.
 pub fn row_effect(
     table: &Table,
     key: &Arc<[u8]>,
@@ -534,8 +534,8 @@ pub fn row_effect(
     }
 }
 
-/// The row after the write: `None` when nothing changes, `Some(None)` when it is deleted.
-/// `again`: the batch has written this key before. A row that has expired by `now_us` is none.
+/// Computes the row that results from a write: `None` if nothing changes, and `Some(None)` if the row is deleted. `again`
+/// means that the batch has already written this key. A row that has expired by `now_us` counts as absent.
 pub fn decide(
     table: &Table,
     row: &RowWrite,
@@ -584,7 +584,7 @@ pub fn decide(
     }
 }
 
-/// Fails with 54000 for a key beyond the limit.
+/// Fails with 54000 if a key is longer than the limit.
 pub fn check_key(key: &[u8]) -> Result<()> {
     if key.len() <= KEY_BYTES_MAX {
         return Ok(());
@@ -598,7 +598,7 @@ pub fn check_key(key: &[u8]) -> Result<()> {
     ))
 }
 
-/// Fails with 54000 for a row beyond the limit, or with what an index has against it.
+/// Fails with 54000 if a row is larger than the limit, or with the error of an index that rejects the row.
 pub fn check_row(table: &Table, row: &[u8]) -> Result<()> {
     if row.len() > ROW_BYTES_MAX {
         return Err(Failure::new(

@@ -10,7 +10,8 @@ use nodedb_types::row::stub::{Cell, header_of, is_stub};
 use crate::fields::malformed;
 use crate::shard::effect::Piece;
 
-/// The length of an image with its out-of-line values; 0 unless it is a stub.
+/// Returns the full length of a large row, including its out-of-line values, given its stub. Returns 0 if the image is not
+/// a stub.
 pub fn large_bytes(image: &[u8]) -> Result<usize> {
     match is_stub(image) {
         true => Ok(image.len() + RowView::new(image)?.out_of_line_bytes()),
@@ -18,7 +19,7 @@ pub fn large_bytes(image: &[u8]) -> Result<usize> {
     }
 }
 
-/// A row whose out-of-line values are filled in, from the last piece to the first.
+/// A large row that is being reassembled from its stub and the pieces of its out-of-line values, last piece first.
 pub struct Assembly {
     row: Arc<[u8]>,
     /// Each value's position among the out-of-line bytes, and its start in the row.
@@ -28,7 +29,7 @@ pub struct Assembly {
 }
 
 impl Assembly {
-    /// An image that is no stub is complete.
+    /// Begins to reassemble a row from its logged image. An image that is not a stub is complete at once.
     pub fn new(image: Arc<[u8]>) -> Result<Assembly> {
         let mut values = Vec::new();
         if !is_stub(&image) {
@@ -66,7 +67,7 @@ impl Assembly {
         self.missing == 0
     }
 
-    /// Takes the last of the pieces that are missing.
+    /// Copies a piece into the row. It must be the last of the pieces that are still missing.
     pub fn add(&mut self, piece: &Piece<'_>) -> Result<()> {
         if piece.offset + piece.bytes.len() != self.missing {
             return Err(malformed("a piece of a large row is missing"));

@@ -25,27 +25,27 @@ use crate::wal::{
     list_segments,
 };
 
-/// Bytes of frames in a block, about.
+/// The approximate size of the WAL frames that one block of the log index covers, in bytes.
 pub const BLOCK_BYTES: u64 = 256 << 10;
 
-/// A run of frames of one segment.
+/// An entry of the log index: consecutive WAL frames of one segment, with the range of their commit timestamps.
 #[derive(Clone, Copy, Debug)]
 pub struct Block {
     pub from: Position,
     pub to: Position,
     pub bytes: u64,
-    /// Of the largest commit of a user collection in it; 0: there is none.
+    /// The largest commit timestamp of a user collection in the block, or 0 if there is none.
     pub max_ts: CommitTs,
     /// Of the smallest; `u64::MAX`: there is none.
     min_ts: CommitTs,
-    /// No commit here or in a later block of the chain is below.
+    /// A lower bound for the commit timestamps in this block and in all later blocks of the chain.
     pub bound: CommitTs,
     /// Everything logged before the block in this chain, or in any chain of an earlier start, has
     /// a timestamp below this.
     stamp: Option<CommitTs>,
 }
 
-/// One chain, as far as it has been looked through.
+/// The index of one WAL chain, as far as the chain has been scanned.
 pub struct ChainIndex {
     pub chain: Chain,
     indexed: Position,
@@ -58,7 +58,7 @@ pub struct ChainIndex {
     needed_until: BTreeMap<(ChainId, u32), CommitTs>,
 }
 
-/// The index of all chains.
+/// A sparse index from commit timestamps to positions in all WAL chains.
 pub struct LogIndex {
     io: Rc<IoHandle>,
     dir: PathBuf,
@@ -82,9 +82,8 @@ impl LogIndex {
         }
     }
 
-    /// Takes up what was written since the last call, about `bytes_max` bytes of it, and forgets
-    /// what was released. Gives the bytes read, and whether all there is has been taken up.
-    /// `log_end` tells how far the chain of a core of this start is durable.
+    /// Indexes about `bytes_max` bytes of the WAL written since the last call, and forgets removed segments. Returns the
+    /// bytes read, and whether the index has caught up. `log_end` returns the durable end of a core's current chain.
     pub async fn refresh(
         &mut self,
         log_end: impl Fn(u16) -> Option<Position>,
@@ -114,7 +113,7 @@ impl LogIndex {
         Ok((read, true))
     }
 
-    /// Which segments there are.
+    /// Updates the index's list of the WAL segments that exist on disk.
     pub async fn list(&mut self) -> Result<()> {
         let mut segments = list_segments(&self.io, &self.dir).await?;
         segments.retain(|id, _| id.epoch <= self.epoch);
@@ -177,13 +176,14 @@ impl LogIndex {
         ChainReader::new(io, &self.dir, self.database, chain, Some(from))
     }
 
-    /// Whether the frame has not been released.
+    /// Whether the WAL segment with the frame at `at` still exists.
     pub fn holds(&self, id: ChainId, at: Position) -> bool {
         let chain = self.chains.get(&id);
         chain.is_some_and(|c| c.chain.segments.contains(&at.segment()))
     }
 
-    /// The smallest timestamp from which on everything is there; see the module's header.
+    /// The smallest commit timestamp from which on the WAL still has all commits. The module's documentation explains how
+    /// it is found.
     pub fn complete_from(&self) -> CommitTs {
         let mut from = CommitTs(0);
         let oldest = self.chains.keys().next().map_or(1, |id| id.epoch);
@@ -227,7 +227,8 @@ impl LogIndex {
         found.min().map_or(CommitTs(u64::MAX), |(_, stamp)| stamp)
     }
 
-    /// The smallest timestamp that is kept of the newest `bytes` of log.
+    /// Returns the smallest commit timestamp that a retention of the newest `bytes` of WAL keeps, or 0 if it keeps
+    /// everything.
     pub fn kept_from(&self, bytes: u64) -> CommitTs {
         let blocks = || self.chains.values().flat_map(|c| &c.blocks);
         if blocks().map(|b| b.bytes).sum::<u64>() <= bytes {
@@ -319,7 +320,7 @@ impl ChainIndex {
     }
 }
 
-/// Whether the record may hold events: rows of a user collection, or an outcome.
+/// Whether a WAL record may hold change events: rows of a user collection, or the commit of a prepared transaction.
 pub fn is_event(header: &RecordHeader) -> bool {
     match header.kind {
         RecordKind::Rows => !header.collection.is_system(),

@@ -56,19 +56,20 @@ const PAUSE_MS: u64 = 10;
 /// The frames of a transaction's Prepare records in one shard.
 type Frames = Rc<[(ChainId, Position)]>;
 
-/// Where the logs are.
+/// The settings for reading change events back from the WAL files.
 #[derive(Clone, Debug)]
 pub struct EventLogConfig {
     pub data_dir: PathBuf,
     pub database: u64,
-    /// Number of this start; chains of it are read up to `log_ends`, by core.
+    /// The number of the current server start. Its WAL chains are read up to `log_ends`, which has one position for each
+    /// core.
     pub epoch: u32,
     pub log_ends: Vec<Arc<AtomicU64>>,
-    /// For the images of large rows.
+    /// The memory pool for the images of large rows.
     pub memory: Arc<MemoryPool>,
 }
 
-/// See the module.
+/// Reads committed changes back from the WALs of all cores and server starts, in commit order, for change streams.
 pub struct LogReader {
     io: Rc<IoHandle>,
     log_ends: Vec<Arc<AtomicU64>>,
@@ -103,7 +104,7 @@ enum LoggedCommit {
 }
 
 impl LogReader {
-    /// Opens the logs with files of the calling thread.
+    /// Creates a reader of the WALs. `io` is the I/O backend of the calling thread.
     pub fn open(config: EventLogConfig, io: Box<dyn Io>) -> Result<LogReader> {
         let io = IoHandle::new(io);
         let (dir, database) = (&config.data_dir, config.database);

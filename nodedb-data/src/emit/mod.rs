@@ -51,7 +51,8 @@ impl Emitter {
         }
     }
 
-    /// Sends a commit's changes, or notes that they were left out.
+    /// Sends a commit's changes to the event plane. If the ring is full, records instead that they must be read from the
+    /// WAL.
     pub fn emit(&self, batch: EventBatch) {
         let commit_ts = batch.commit_ts;
         if !self.report_overflow() || !self.push(Emitted::Batch(batch)) {
@@ -66,7 +67,8 @@ impl Emitter {
         self.left_to_log.set(self.left_to_log.get() + 1);
     }
 
-    /// Tries to say what was left out; true when nothing is left to be said.
+    /// Tries to send the overflow notice for commits that did not fit into the ring. Returns true if no notice is pending
+    /// any more.
     pub fn report_overflow(&self) -> bool {
         let Some(from) = self.left_out.get() else {
             return true;
@@ -78,13 +80,13 @@ impl Emitter {
         said
     }
 
-    /// Batches left out so far.
+    /// The number of event batches so far that were not sent through the ring and must be read from the WAL.
     pub fn left_to_log(&self) -> u64 {
         self.left_to_log.get()
     }
 
-    /// Whether there is room for a word that waits; looked at before sleeping. The event plane
-    /// wakes a core whose ring it found full.
+    /// Whether an overflow notice is pending and the ring has room for it. The core checks this before it sleeps. The event
+    /// plane wakes a core whose ring it found full.
     pub fn can_report_overflow(&self) -> bool {
         self.left_out.get().is_some() && self.ring.borrow().slots() > 0
     }
@@ -108,7 +110,8 @@ impl Emitter {
         }
     }
 
-    /// Before a timestamp is taken or a vote is given at `now`: nothing above it is final yet.
+    /// Lowers the published watermark to at most `now`, so that nothing above it counts as final. Call it before taking a
+    /// commit timestamp or voting at `now`.
     pub fn hold_low(&self, now: CommitTs) {
         if self.low.low.load(Ordering::Relaxed) > now.0 {
             self.low.low.store(now.0, Ordering::SeqCst);

@@ -2,10 +2,10 @@
 
 use std::cmp::Ordering;
 
-/// An item and a lower bound of its distance. A `BinaryHeap` gives the least bound first, and of equal bounds the
-/// least item.
+/// A priority queue entry: an item and a lower bound of its distance. A `BinaryHeap` pops the smallest bound first, and
+/// breaks ties by the smallest item.
 pub(super) struct Candidate<T> {
-    /// Never NaN.
+    /// The lower bound of the item's distance. It is never NaN.
     pub bound: f64,
     pub item: T,
 }

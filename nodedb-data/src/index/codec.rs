@@ -24,7 +24,7 @@ const BITMAP_BYTES: usize = BLOCK_IDS as usize / 8;
 /// Bytes that are copied for a unit.
 const BYTES_PER_UNIT: usize = 512;
 
-/// Units for copying so many bytes.
+/// The cost of copying `bytes` bytes, in work units.
 pub fn copy_units(bytes: usize) -> u32 {
     1 + (bytes / BYTES_PER_UNIT) as u32
 }
@@ -44,7 +44,7 @@ impl<'a> Reader<'a> {
         self.at == self.bytes.len()
     }
 
-    /// Bytes that are left: nothing can be counted that exceeds them.
+    /// The number of unread bytes. No valid count in the snapshot can exceed it.
     pub fn left(&self) -> usize {
         self.bytes.len() - self.at
     }
@@ -79,7 +79,7 @@ impl<'a> Reader<'a> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
-    /// Fails when there is more.
+    /// Fails with XX001 if unread bytes remain.
     pub fn end(&self) -> Result<()> {
         match self.is_at_end() {
             true => Ok(()),
@@ -91,7 +91,7 @@ impl<'a> Reader<'a> {
 /// Sets of rows by their numbers. Empty ones are left out.
 pub type Sets = BTreeMap<u32, RowSet>;
 
-/// Numbered sets as a part.
+/// Creates a part of an index snapshot that stores numbered sets of rows.
 pub fn sets_part<'a>(id: u64, sets: impl IntoIterator<Item = (u32, &'a RowSet)>) -> SnapshotPart {
     let mut entries = Vec::new();
     for (set, rows) in sets {
@@ -104,7 +104,7 @@ pub fn sets_part<'a>(id: u64, sets: impl IntoIterator<Item = (u32, &'a RowSet)>)
     })
 }
 
-/// Reads an entry of such a part.
+/// Reads one entry of a part that [`sets_part`] created, and adds its rows to `sets`.
 pub fn read_set_entry(reader: &mut Reader<'_>, sets: &mut Sets) -> Result<()> {
     let rows = sets.entry(reader.u32()?).or_default();
     let (block, len) = read_block_head(reader)?;
@@ -115,19 +115,19 @@ pub fn read_set_entry(reader: &mut Reader<'_>, sets: &mut Sets) -> Result<()> {
     Ok(())
 }
 
-/// Bytes of so many ids of a block, without the four before them.
+/// The encoded size in bytes of `len` ids of one block, without the block's four-byte header.
 pub fn ids_bytes(len: usize) -> usize {
     (2 * len).min(BITMAP_BYTES)
 }
 
-/// Appends a block of at most [`LIST_MAX`] ids, which ascend.
+/// Encodes a block of at most [`LIST_MAX`] ascending ids and appends it to `out`.
 pub fn write_list(block: u16, ids: impl ExactSizeIterator<Item = u16>, out: &mut Vec<u8>) {
     out.extend(block.to_le_bytes());
     out.extend(((ids.len() - 1) as u16).to_le_bytes());
     out.extend(ids.flat_map(u16::to_le_bytes));
 }
 
-/// Appends a block of a set. It is not empty.
+/// Encodes one block of a row set and appends it to `out`. The block must not be empty.
 pub fn write_block(block: u16, ids: &BlockSet, out: &mut Vec<u8>) {
     if ids.len() <= LIST_MAX {
         return write_list(block, ids.to_vec().into_iter(), out);
@@ -149,7 +149,7 @@ pub fn read_block_head(reader: &mut Reader<'_>) -> Result<(u16, usize)> {
     Ok((reader.u16()?, usize::from(reader.u16()?) + 1))
 }
 
-/// Reads those ids.
+/// Reads the `len` ids of a block, which follow the block's header.
 pub fn read_ids(reader: &mut Reader<'_>, len: usize) -> Result<BlockSet> {
     let bytes = reader.take(ids_bytes(len))?;
     if len <= LIST_MAX {

@@ -36,7 +36,8 @@ impl Directory {
         (found == first).then_some(page)
     }
 
-    /// The same where all ranges have `rows` rows. Without gaps between them it needs no search.
+    /// Returns the page of the range that begins at `first`, assuming that all ranges have `rows` rows. It needs no search
+    /// if there are no gaps between the ranges.
     #[inline]
     pub fn get_spaced(&self, first: u32, rows: u32) -> Option<PageId> {
         let entries = self.blocks.get(&block_of(first))?;
@@ -47,14 +48,14 @@ impl Directory {
         }
     }
 
-    /// The last range that begins at or before a row, in its block.
+    /// Returns the last range in the block of `row` that begins at or before `row`.
     pub fn floor(&self, row: u32) -> Option<Entry> {
         let entries = self.blocks.get(&block_of(row))?;
         let behind = entries.partition_point(|(first, _)| *first <= row);
         entries[..behind].last().copied()
     }
 
-    /// The first range that begins at or behind a row.
+    /// Returns the first range that begins at or after `row`.
     pub fn ceiling(&self, row: u32) -> Option<Entry> {
         self.blocks.range(block_of(row)..).find_map(|(_, entries)| {
             let at = entries.partition_point(|(first, _)| *first < row);
@@ -62,7 +63,7 @@ impl Directory {
         })
     }
 
-    /// Adds a range that is not there.
+    /// Adds the range that begins at `first`, with its page. The range must not exist yet.
     pub fn insert(&mut self, first: u32, page: PageId) {
         self.id = None;
         let entries = Rc::make_mut(self.blocks.entry(block_of(first)).or_default());

@@ -8,14 +8,14 @@ use crate::row_set::{RowSet, RowSetBuilder};
 const BATCH_BYTES_MAX: usize = 64 << 10;
 
 pub struct EntrySink {
-    /// Positions in the collection, one for each column of the batch, none twice.
+    /// For each column of the batch, its position in the table. No position occurs twice.
     pub columns: Vec<usize>,
     pub batch: BatchBuilder,
-    /// Rows of a batch at the most.
+    /// The maximum number of rows in a batch.
     pub rows_max: usize,
-    /// Rows whose entries are passed over.
+    /// The rows whose index entries must be skipped.
     pub skipped: RowSet,
-    /// Rows whose entries were taken.
+    /// The rows whose index entries have been read so far.
     pub taken: RowSetBuilder,
 }
 

@@ -54,7 +54,7 @@ pub(crate) fn share<E: IndexMethod>(method: E) -> Result<SharedIndex> {
     Ok(Erased::shared(method.pages().clone(), Ok(method)))
 }
 
-/// An index that is invalid from the start.
+/// Creates an index that is invalid from the start, with the given cause.
 pub(super) fn invalid(pages: Pages, cause: Failure) -> SharedIndex {
     // The type of a method that is absent does not matter.
     Erased::<super::ordered::Ordered>::shared(pages, Err(cause))
@@ -129,15 +129,15 @@ impl<E: IndexMethod> Erased<E> {
     }
 }
 
-/// See the methods of [`IndexMethod`].
+/// The object-safe form of [`IndexMethod`], without associated types. Most methods are documented there.
 pub trait DynIndexMethod {
-    /// Names the index for people: its name and method, such as `packages_text (fulltext)`.
+    /// Sets the display name of the index: its name and its method, such as `packages_text (fulltext)`.
     fn call(&mut self, name: String);
 
-    /// What it was called.
+    /// Returns the display name of the index, which [`DynIndexMethod::call`] has set.
     fn describe(&self) -> &str;
 
-    /// Makes the index invalid. One that is invalid already keeps its first cause.
+    /// Marks the index as invalid. An index that is already invalid keeps its first cause.
     fn invalidate(&mut self, cause: Failure);
 
     /// Why the index is invalid, if it is.
@@ -148,7 +148,7 @@ pub trait DynIndexMethod {
         self.cause().cloned().map_or(Ok(()), Err)
     }
 
-    /// Returns the cause once, so that it is reported once.
+    /// Returns the error that made the index invalid, but only once, so that it is not reported twice.
     fn take_new_cause(&mut self) -> Option<Failure>;
 
     /// Test: makes the next [`DynIndexMethod::apply`] fail or panic.

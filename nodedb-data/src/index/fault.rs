@@ -1,10 +1,10 @@
 //! Failures of index methods that tests plant.
 
-/// How an index method fails on purpose.
+/// A failure that a test injects into an index method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexFault {
-    /// Its name, such as `gin`. `None` stands for all methods.
+    /// The name of the index method that fails, such as `gin`. `None` means all methods.
     pub method: Option<&'static str>,
-    /// It panics instead of returning an error.
+    /// Whether the index method panics instead of returning an error.
     pub panics: bool,
 }

@@ -58,7 +58,7 @@ pub use entries::EntrySink;
 pub use erased::{DynIndexMethod, HashScan, Ranking, Source};
 pub use snapshot::{IndexSnapshot, LoadedPart, SnapshotPart};
 
-/// An index as shards and queries share it.
+/// A handle to an index, shared by its shard and the running queries.
 pub type SharedIndex = Rc<RefCell<dyn DynIndexMethod>>;
 
 /// Makes the empty index of one shard. It is invalid if its method refuses the definition.
@@ -88,62 +88,62 @@ fn make(index: &Index, collection: &Collection, pages: Pages) -> Result<SharedIn
     }
 }
 
-/// A predicate's value for the rows of one block: where it is true and where it is unknown.
-/// The two share no row; in all other rows that are alive it is false.
+/// The three-valued result of a predicate for one block: the rows where it is true and the rows where it is unknown. The
+/// two sets are disjoint. For all other live rows the predicate is false.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Truth {
     pub yes: BlockSet,
     pub unknown: BlockSet,
 }
 
-/// What the order of evaluation is chosen by. It need not be right.
+/// The estimated result size and cost of a predicate, used to choose the order of evaluation. It need not be accurate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Estimate {
-    /// Rows for which the predicate is true.
+    /// The estimated number of rows for which the predicate is true.
     pub rows: u64,
-    /// Units to be spent before the next block can be answered; 0 once all is prepared.
+    /// The work units needed before the next block can be evaluated. It is 0 once the predicate is fully prepared.
     pub setup: u64,
-    /// Units that answering for all rows takes besides, where fewer rows wanted make it less.
+    /// The work units, in addition to `setup`, for evaluating the predicate for all rows. The cost is lower if fewer rows
+    /// are wanted.
     pub whole: u64,
-    /// Units of the row-wise form for one row, beyond reading the row.
+    /// The work units for evaluating the predicate on a single row, not counting the read of the row.
     pub row: u32,
 }
 
-/// The best rows of an allowed set.
+/// The result of a ranking by an index: the best of the allowed rows, with statistics.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Ranked {
-    /// Best first: all rows that belong to the best `k`, and all others whose score equals the
-    /// k-th. Equal scores stand in any order. Rows without a score are left out. A score is
-    /// never NaN unless the measure itself is, and then it is worst.
+    /// The best `k` rows and all rows that tie with the k-th, as (score, row id), best first. Ties are in any order, and
+    /// rows without a score are left out. A score is NaN only if the measure itself is, and NaN ranks last.
     pub rows: Vec<(f64, u32)>,
-    /// How it was done, for people, such as `scan`.
+    /// The name of the ranking strategy, for display, such as `scan`.
     pub how: &'static str,
-    /// Rows that it chose from.
+    /// The number of candidate rows that the ranking chose from.
     pub seen: u64,
-    /// Those of them that were scored; of the others a bound was enough.
+    /// The number of candidate rows that were scored. The other candidates were ruled out by a bound.
     pub scored: u64,
-    /// Set if a graph was searched.
+    /// The statistics of the graph search, if the ranking searched a graph.
     pub walked: Option<Walked>,
 }
 
-/// What the search of a graph did.
+/// The statistics of one search of an HNSW graph.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Walked {
-    /// The [class](nodedb_bridge::op::vector::filter_class) of its filter.
+    /// The [class](nodedb_bridge::op::vector::filter_class) of the search's filter.
     pub class: usize,
     pub effort: Effort,
-    /// Nodes whose distance it estimated.
+    /// The number of nodes whose distance the search estimated.
     pub visits: u64,
-    /// Allowed rows that are not in the graph yet, and were scanned.
+    /// The number of allowed rows that were scanned because they are not in the graph yet.
     pub unlinked: u64,
-    /// It became too long or found too few rows, so all rows were scanned.
+    /// Whether the graph search was abandoned for a scan of all rows, because it took too long or found too few rows.
     pub is_abandoned: bool,
 }
 
-/// Where a row stands in an order: order bytes, surrogate.
+/// The position of a row in an index's order: its order-preserving key bytes and its row id.
 pub type OrderPosition = (Box<[u8]>, u32);
 
-/// XORs of the hashes of what an index holds, by chunk (surrogate / 1024). Zeros are left out.
+/// The XOR of the hashes of an index's entries, for each chunk (row id / 1024). Chunks whose XOR is zero are left out.
 pub type Hashes = BTreeMap<u32, u64>;
 
 /// Adds the hash of an entry of `surrogate` to its chunk. Adding it twice takes it out.
@@ -158,17 +158,18 @@ pub fn mix(hashes: &mut Hashes, surrogate: u32, hash: u64) {
 
 /// An index of one collection on one shard.
 pub trait IndexMethod: 'static {
-    /// An op made ready (constants encoded, words analysed) with the cursor of its set form.
+    /// A prepared predicate, with its constants encoded and its words analysed. It also holds the cursor for evaluating it
+    /// block by block.
     type Source: 'static;
-    /// A rank made ready, with the state of its run.
+    /// A prepared ranking, with the state of its execution.
     type Ranking: 'static;
     /// The state of a walk over all entries for [`IndexMethod::poll_hashes`].
     type HashScan: Default + 'static;
 
     fn pages(&self) -> &Pages;
 
-    /// [Pins](Pages::pin) the pages that [`IndexMethod::apply`] needs for this change. That follows in the same turn
-    /// if all of them are in memory; else this is called again.
+    /// [Pins](Pages::pin) the pages that [`IndexMethod::apply`] needs for this change. If all of them are in memory,
+    /// `apply` follows in the same turn. Otherwise `pin` is called again.
     fn pin(
         &self,
         surrogate: Surrogate,
@@ -176,9 +177,9 @@ pub trait IndexMethod: 'static {
         after: Option<&RowView<'_>>,
     ) -> Result<()>;
 
-    /// A row was inserted (`after`), updated (both) or deleted (`before`). Both views are of the
-    /// index's collection. It is idempotent: while an index is being built, `before` may not be
-    /// in it and `after` may be in it already.
+    /// Updates the index for a row that was inserted (only `after`), updated (both) or deleted (only `before`). Both views
+    /// are rows of the indexed table. The call is idempotent: during an index build, `before` may be missing from the index
+    /// and `after` may be in it already.
     fn apply(
         &mut self,
         surrogate: Surrogate,
@@ -191,15 +192,14 @@ pub trait IndexMethod: 'static {
     /// write is logged, and before a build adds the row (N1).
     fn check_row(&self, row: &RowView<'_>) -> Result<()>;
 
-    /// Whether the index can take an out-of-line value of one of its columns. It cannot read such a value.
+    /// Whether the index accepts an out-of-line value in one of its columns. An index cannot read out-of-line values.
     fn takes_unread(&self, value: &OutOfLine) -> bool {
         let _ = value;
         false
     }
 
-    /// Waits until the index can take another row. A busy core has no units left for
-    /// [`IndexMethod::work`], so an index that is behind does some of that work here
-    /// (backpressure).
+    /// Waits until the index can accept another row. A busy core has no time for [`IndexMethod::work`], so an index that is
+    /// behind does some of that work here (backpressure).
     fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()> {
         let _ = turn;
         Poll::Ready(())
@@ -210,8 +210,8 @@ pub trait IndexMethod: 'static {
 
     fn estimate(&self, source: &Self::Source) -> Estimate;
 
-    /// Rows of the applied state for which the predicate is true, where the index knows their number without
-    /// going through them.
+    /// Returns the number of rows in the applied state that match the predicate. Returns `None` if the index cannot count
+    /// them without visiting them.
     fn count(&self, source: &Self::Source) -> Step<Option<u64>> {
         let _ = source;
         Ok(None)
@@ -225,10 +225,11 @@ pub trait IndexMethod: 'static {
         turn: &Turn<'_>,
     ) -> Poll<Result<Option<u16>>>;
 
-    /// The predicate's value in a block, exact for the applied state and for the rows of
-    /// `wanted` (`None`: for all); what it says about other rows is ignored. Blocks are asked in
-    /// ascending order, each maybe several times, with gaps; until an answer is ready, it is asked
-    /// for with the same `wanted`.
+    /// Evaluates the predicate for one block. The result is exact for the rows of `wanted` (`None`: all rows) in the
+    /// applied state. The caller ignores the result for other rows.
+    ///
+    /// Blocks are requested in ascending order, possibly with gaps and repeats. After `Pending`, the call is repeated with
+    /// the same `wanted`.
     fn poll_block(
         &self,
         source: &mut Self::Source,
@@ -237,17 +238,18 @@ pub trait IndexMethod: 'static {
         turn: &Turn<'_>,
     ) -> Poll<Result<Truth>>;
 
-    /// The row-wise form: the same value from the row alone. `None` is unknown.
+    /// Evaluates the predicate on a single row, without reading the index. The result equals that of
+    /// [`IndexMethod::poll_block`]. `None` means unknown.
     fn matches(&self, source: &Self::Source, row: &RowView<'_>) -> Result<Option<bool>>;
 
-    /// Whether [`IndexMethod::read_entries`] gives these columns of the collection for a predicate.
+    /// Whether [`IndexMethod::read_entries`] can return these table columns for the predicate (an index-only read).
     fn covers(&self, op: &IndexOp, columns: &[usize]) -> bool {
         let _ = (op, columns);
         false
     }
 
-    /// Appends the columns of the next rows for which the predicate is true, as the applied state has them. True at
-    /// the end, false when it is to be called again.
+    /// Appends the columns of the next matching rows to `sink`, taken from the index entries of the applied state. Returns
+    /// true at the end, and false if it must be called again.
     fn read_entries(
         &self,
         source: &mut Self::Source,
@@ -264,23 +266,22 @@ pub trait IndexMethod: 'static {
         Err(Failure::internal("the index does not rank"))
     }
 
-    /// Rows with a worse score than this need not be given, for as many as are wanted with this one
-    /// or a better one are known. Told before the ranking begins, if at all.
+    /// Tells the ranking that it may omit rows with a worse score than `score`, because the caller already has enough rows
+    /// that are at least as good. It is called before the ranking begins, if at all.
     fn confine(&self, ranking: &mut Self::Ranking, score: f64) {
         let _ = (ranking, score);
     }
 
-    /// Makes the ranking leave out the rows for which a predicate of this index is not true, if it can do
-    /// that without the predicate's set. Returns whether it does. All other rows then have a score. Told
-    /// before the ranking begins, if at all.
+    /// Tries to push a predicate of this index into the ranking, without building the predicate's row set. If it returns
+    /// true, the ranking leaves out the rows that do not match, and all matching rows have a score. It is called before the
+    /// ranking begins, if at all.
     fn restrict(&self, ranking: &mut Self::Ranking, source: &Self::Source) -> bool {
         let _ = (ranking, source);
         false
     }
 
-    /// The best `k` rows inside `allowed`, which hold rows alive that have not changed since the
-    /// ranking was prepared, and perhaps some that have: those are corrected by the caller.
-    /// `allowed` and `k` are the same in all calls of one ranking.
+    /// Returns the best `k` rows among `allowed`. `allowed` holds live rows. Some may have changed since the ranking was
+    /// prepared, and the caller corrects the result for those. `allowed` and `k` are the same in all calls of one ranking.
     fn poll_rank(
         &self,
         ranking: &mut Self::Ranking,
@@ -292,14 +293,14 @@ pub trait IndexMethod: 'static {
         Poll::Ready(Err(Failure::internal("the index does not rank")))
     }
 
-    /// The score of a row from the row alone; `None` when it has none.
+    /// Computes the score of a single row, without reading the index. Returns `None` if the row has no score.
     fn score(&self, ranking: &Self::Ranking, row: &RowView<'_>) -> Result<Option<f64>> {
         let _ = (ranking, row);
         Err(Failure::internal("the index does not rank"))
     }
 
-    /// This shard's part of the statistics that the ranking's scores need from all shards, as of
-    /// the applied state. The ranking was prepared for this alone. `of`: the rows that count, if not all.
+    /// Returns this shard's share of the text statistics that scoring needs from all shards, in the applied state.
+    /// `ranking` was prepared only for this call. If `of` is given, only its rows are counted.
     fn poll_statistics(
         &self,
         ranking: &mut Self::Ranking,
@@ -310,14 +311,14 @@ pub trait IndexMethod: 'static {
         Poll::Ready(Err(Failure::internal("the index keeps no statistics")))
     }
 
-    /// One row's part of these statistics, from the row alone.
+    /// Computes one row's contribution to the text statistics, without reading the index.
     fn row_statistics(&self, ranking: &Self::Ranking, row: &RowView<'_>) -> Result<TextStatistics> {
         let _ = (ranking, row);
         Err(Failure::internal("the index keeps no statistics"))
     }
 
-    /// The next at most `max` entries in the index's order after `after`, for index methods that
-    /// order. Equal order bytes come in ascending surrogates in both directions. None at the end.
+    /// Returns up to `max` entries that follow `after` in index order, and an empty list at the end. Entries with equal
+    /// keys come in ascending row id order in both directions. Only ordered index methods support it.
     fn poll_walk(
         &self,
         direction: Direction,
@@ -329,38 +330,39 @@ pub trait IndexMethod: 'static {
         Poll::Ready(Err(Failure::internal("the index does not order")))
     }
 
-    /// Where a walk may begin that is to meet all entries for which a predicate is true; `None`: at the
-    /// start.
+    /// Returns the position at which an ordered scan can start without missing an entry that matches the predicate. `None`
+    /// means the start of the index.
     fn walk_from(&self, source: &Self::Source, direction: Direction) -> Option<OrderPosition> {
         let _ = (source, direction);
         None
     }
 
-    /// Whether a predicate is true for no entry from these order bytes on.
+    /// Whether an ordered scan can stop, because no entry from the key `order` on matches the predicate.
     fn is_over(&self, source: &Self::Source, order: &[u8], direction: Direction) -> bool {
         let _ = (source, order, direction);
         false
     }
 
-    /// Whether a predicate is true for an entry with these order bytes. `None`: only the row tells.
+    /// Whether an index entry with the key `order` matches the predicate. Returns `None` if the row must be read to decide
+    /// that.
     fn holds(&self, source: &Self::Source, order: &[u8]) -> Option<bool> {
         let _ = (source, order);
         None
     }
 
-    /// What the order bytes of a row, as [`IndexMethod::poll_walk`] gives them, begin with for the first
-    /// `columns` of the index.
+    /// Returns a row's order-preserving key for the first `columns` columns of the index. It is a prefix of the key that
+    /// [`IndexMethod::poll_walk`] returns for the row.
     fn order_bytes(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>> {
         let _ = (row, columns);
         Err(Failure::internal("the index does not order"))
     }
 
-    /// XOR of the 64-bit hashes of (surrogate, entry) over the entries that this row must have;
-    /// 0 when it has none. `CHECK COLLECTION` holds it against [`IndexMethod::poll_hashes`].
+    /// Returns the XOR of the 64-bit hashes of (row id, entry) over the index entries that this row must have, or 0 if it
+    /// has none. `CHECK COLLECTION` compares it with [`IndexMethod::poll_hashes`].
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64>;
 
-    /// The same over the entries that the index holds, by chunk, from the entries themselves.
-    /// Adds to `hashes` what it has walked since the last call.
+    /// Hashes the entries that the index actually holds, in the way that [`IndexMethod::row_hash`] does, and XORs them into
+    /// `hashes` by chunk. Each call adds the entries that it has scanned since the last call.
     fn poll_hashes(
         &self,
         hash_scan: &mut Self::HashScan,
@@ -368,7 +370,8 @@ pub trait IndexMethod: 'static {
         turn: &Turn<'_>,
     ) -> Poll<Result<()>>;
 
-    /// Drops what it holds beside its pages, once nobody reads it any more, until the rest may go at once.
+    /// Frees the index's memory outside its pages in steps, until the rest is cheap to drop at once. It is called when the
+    /// index has no readers left.
     fn dismantle(&mut self, budget: &Budget) -> Step<()> {
         let _ = budget;
         Ok(())
@@ -386,19 +389,20 @@ pub trait IndexMethod: 'static {
         false
     }
 
-    /// Does that work for about one row. False if there is none.
+    /// Does the pending work of an index that [is behind](IndexMethod::is_behind), for about one row. Returns false if no
+    /// such work is left.
     fn catch_up(&mut self, budget: &Budget) -> Step<bool> {
         let _ = budget;
         Ok(false)
     }
 
-    /// The nodes of its graph, and how many were added or removed since the start.
+    /// Returns the number of nodes in the index's graph, and the number of nodes added or removed since startup.
     fn graph_size(&self) -> (u64, u64) {
         (0, 0)
     }
 
-    /// Gets ready for a cheap [`IndexMethod::save`]: finishes or seals what would otherwise have to be
-    /// copied. Called before it in turns of its own; commits may come in between.
+    /// Makes the next [`IndexMethod::save`] cheap, by finishing or sealing data that would otherwise have to be copied. It
+    /// runs in earlier turns than `save`, so commits may come in between.
     fn poll_prepare_save(&mut self, turn: &Turn<'_>) -> Poll<Result<()>> {
         let _ = turn;
         Poll::Ready(Ok(()))
@@ -424,13 +428,13 @@ pub trait IndexMethod: 'static {
         Err(snapshot::malformed("its index method has no snapshots"))
     }
 
-    /// Takes in the next part. After the last one the index is whole.
+    /// Loads the next part of a snapshot. After the last part the index is complete.
     fn load_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()> {
         let _ = (part, budget);
         Err(snapshot::malformed("its index method has no snapshots").into())
     }
 
-    /// Memory held beside the pages, bytes.
+    /// The bytes of memory that the index uses outside its pages.
     fn bytes(&self) -> usize;
 }
 

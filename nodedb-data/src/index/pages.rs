@@ -36,17 +36,17 @@ const ENTRY_BYTES: usize = 160;
 /// Pinned pages that are read at the same time.
 const READS_MAX: usize = 16;
 
-/// What a page holds.
+/// A type that can be stored in an index page.
 pub trait Content: Any {
-    /// Appends at least one byte and at most [`crate::store::extent::EXTENT_BYTES_MAX`].
+    /// Appends the encoded page to `out`: at least one byte and at most [`crate::store::extent::EXTENT_BYTES_MAX`].
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// Reads what was encoded. Fails with XX001 for other bytes.
+    /// Decodes a page that [`Content::encode`] wrote. Fails with XX001 for invalid bytes.
     fn decode(reader: &mut Reader<'_>) -> Result<Self>
     where
         Self: Sized;
 
-    /// Bytes of memory.
+    /// The bytes of memory that the decoded page uses.
     fn memory(&self) -> usize;
 }
 
@@ -210,7 +210,8 @@ impl Pages {
         self.decoded(id, page)
     }
 
-    /// Changes such a page. It is copied first if a reader or a checkpoint holds it.
+    /// Changes a page that is pinned, or was added or read in this turn. The page is copied first if a reader or a
+    /// checkpoint holds it.
     pub fn change<T: Content + Clone, R>(
         &self,
         id: PageId,
@@ -253,28 +254,29 @@ impl Pages {
         Ok(())
     }
 
-    /// Pages in use.
+    /// The number of pages in use.
     pub fn count(&self) -> usize {
         (self.0.end.get() as usize).saturating_sub(self.0.free.borrow().len())
     }
 
-    /// Memory that stays when all pages have left it, bytes.
+    /// The bytes of memory that remain in use when all pages are evicted.
     pub fn bytes(&self) -> usize {
         self.count() * ENTRY_BYTES
     }
 
-    /// An id that no part of the index's snapshot has.
+    /// Allocates an id for a new part of the index's snapshot.
     pub fn part_id(&self) -> u64 {
         self.0.last_part.update(|last| last + 1);
         self.0.last_part.get()
     }
 
-    /// The pages as they are now.
+    /// Returns a snapshot of the current pages.
     pub fn save(&self) -> PageTable<Page> {
         self.0.page_table.borrow().clone()
     }
 
-    /// Takes the pages of a snapshot whose parts have these ids. There are no pages yet.
+    /// Installs the pages of a loaded snapshot. `parts` are the ids of the snapshot's parts. The index must not have any
+    /// pages yet.
     pub fn load(&self, page_table: PageTable<Page>, parts: impl Iterator<Item = u64>) {
         let end = page_table.numbers().last().map_or(0, |id| id + 1);
         let free = (0..end).filter(|id| !page_table.contains(*id));
@@ -285,8 +287,8 @@ impl Pages {
         self.0.last_part.set(parts.max().unwrap_or(0));
     }
 
-    /// Reads the id of a page (4 bytes) from a directory. Fails with XX001 when there is no such page, or it
-    /// was named before.
+    /// Reads a page id (4 bytes) from a directory in a snapshot, and marks the page as referenced. Fails with XX001 if the
+    /// page does not exist or was referenced before.
     pub fn adopt(&self, reader: &mut Reader<'_>) -> Result<PageId> {
         let id = reader.u32()?;
         match self.0.unreferenced.borrow_mut().remove(id) {
@@ -295,7 +297,7 @@ impl Pages {
         }
     }
 
-    /// All directories of the snapshot are read.
+    /// Releases the loaded pages that no directory refers to. Call it after all directories of the snapshot are read.
     pub fn release_unreferenced(&self) {
         let unreferenced = self.0.unreferenced.take();
         self.0
@@ -305,7 +307,7 @@ impl Pages {
     }
 }
 
-/// The pages of something that is written once, in their order. They are released with it.
+/// The ordered pages of a structure that is written once, such as a run. Dropping the list releases the pages.
 pub struct PageList {
     pages: Pages,
     ids: Vec<PageId>,
@@ -327,7 +329,7 @@ impl PageList {
         self.ids.push(self.pages.add(content));
     }
 
-    /// Appends a page of a snapshot: see [`Pages::adopt`].
+    /// Reads a page id from a snapshot and appends that page to the list. See [`Pages::adopt`].
     pub fn adopt(&mut self, reader: &mut Reader<'_>) -> Result<()> {
         self.ids.push(self.pages.adopt(reader)?);
         Ok(())

@@ -35,16 +35,16 @@ const CAUSE_BYTES_MAX: usize = 1024;
 /// Bytes of a part that are read or written for a unit.
 const BYTES_PER_UNIT: usize = 256;
 
-/// What stays in memory of an index, as it was between two commits.
+/// A snapshot of the memory-resident data of an index, taken between two commits.
 pub struct IndexSnapshot {
-    /// Version of the format, counts, parameters. At most [`SNAPSHOT_HEADER_BYTES_MAX`].
+    /// The header, with the format version, counts and parameters. It has at most [`SNAPSHOT_HEADER_BYTES_MAX`] bytes.
     pub header: Vec<u8>,
-    /// In the order in which they come back. Their ids differ.
+    /// The parts of the snapshot, in the order in which they are loaded. Their ids are distinct.
     pub parts: Vec<SnapshotPart>,
 }
 
 impl IndexSnapshot {
-    /// With a header of a version (2 bytes), the number of parts (4 bytes) and `more`.
+    /// Creates a snapshot whose header consists of the version (2 bytes), the number of parts (4 bytes) and `more`.
     pub fn new(version: u16, more: &[u8], parts: Vec<SnapshotPart>) -> IndexSnapshot {
         let count = parts.len() as u32;
         let header = [&version.to_le_bytes()[..], &count.to_le_bytes(), more].concat();
@@ -67,7 +67,7 @@ pub fn invalid_cause(header: &[u8]) -> Option<Failure> {
     Some(Failure::received(sqlstate, message))
 }
 
-/// Checks what every header begins with and returns the `N` bytes that follow.
+/// Checks the version and the number of parts in a snapshot header, and returns the `N` bytes that follow them.
 pub fn read_header<const N: usize>(header: &[u8], version: u16, parts: usize) -> Result<[u8; N]> {
     let mut reader = Reader::new(header);
     if reader.u16()? != version || reader.u32()? as usize != parts {
@@ -98,7 +98,7 @@ impl SnapshotPart {
         }
     }
 
-    /// A part of `count` entries, which `entry` appends by their numbers.
+    /// Creates a part with `count` entries. `entry` encodes the entry with a given number.
     pub fn list(
         id: u64,
         count: usize,
@@ -132,12 +132,12 @@ impl SnapshotPart {
     }
 }
 
-/// A part as it comes back.
+/// A part of an index snapshot that has been read from disk and is being decoded.
 pub struct LoadedPart<'a> {
-    /// Its place in [`IndexSnapshot::parts`].
+    /// The position of the part in [`IndexSnapshot::parts`].
     pub number: usize,
     pub id: u64,
-    /// What has not been read of it.
+    /// The bytes of the part that have not been read yet.
     pub reader: Reader<'a>,
 }
 
@@ -170,7 +170,7 @@ impl<'a> LoadedPart<'a> {
 
 #[cfg(test)]
 thread_local! {
-    /// Added to the versions of snapshots that are written, so that they are of another release.
+    /// An offset that tests add to the version of each snapshot that is written, to simulate another release.
     pub static VERSIONS_AHEAD: std::cell::Cell<u16> = const { std::cell::Cell::new(0) };
 }
 

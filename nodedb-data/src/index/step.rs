@@ -10,10 +10,10 @@ use nodedb_types::{Failure, Result};
 use crate::pace::{Budget, Turn};
 use crate::store::buffer_pool::PageMiss;
 
-/// Why a step has not come to its end.
+/// The reason why a step of index work stopped before it was finished.
 #[derive(Debug)]
 pub enum Stop {
-    /// The units of the turn are spent.
+    /// The turn's budget of work units is used up.
     Spent,
     /// A page must be read first.
     PageMiss(PageMiss),
@@ -34,7 +34,7 @@ impl From<Failure> for Stop {
     }
 }
 
-/// Spends units for work that is done, and stops when none are left.
+/// Charges `units` for finished work. Returns [`Stop::Spent`] if the budget is used up.
 pub fn pay(budget: &Budget, units: u32) -> Step<()> {
     match budget.spend(units) {
         true => Ok(()),
@@ -42,7 +42,7 @@ pub fn pay(budget: &Budget, units: u32) -> Step<()> {
     }
 }
 
-/// The result of work that is pending only when the units are spent.
+/// Converts a `Poll` to a `Step`, for work that is pending only when the budget is used up.
 pub fn paced<T>(polled: Poll<T>) -> Step<T> {
     match polled {
         Poll::Ready(value) => Ok(value),
@@ -62,8 +62,8 @@ pub fn poll<T>(turn: &Turn<'_>, mut step: impl FnMut() -> Step<T>) -> Poll<Resul
     }
 }
 
-/// Ends a step that nobody waits for: a page that it misses is read for the next try. A failure is left to
-/// the next reader of that page.
+/// Discards the result of a step that has no waiter. After a page miss, it starts to read the page for the next try. An
+/// error is left for the next reader of that page to report.
 pub fn leave<T>(step: Step<T>) {
     if let Err(Stop::PageMiss(miss)) = step {
         drop(miss.fetch());

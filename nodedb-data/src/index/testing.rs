@@ -15,7 +15,7 @@ use crate::store::page_table::{PageTable, Pageable};
 /// Pages that a step may need at once.
 const READABLE: usize = 6;
 
-/// Pages that miss the buffer pool, except the last few that were read.
+/// Creates index pages for tests in which every read is a page miss, except for the last few pages read.
 pub fn pages() -> Pages {
     Pages::new(&BufferPool::forgetful(READABLE))
 }
@@ -25,7 +25,7 @@ pub fn resident_pages() -> Pages {
     Pages::new(&BufferPool::alone(usize::MAX, false))
 }
 
-/// Runs a step to its end in turns of so many units.
+/// Runs a step to completion, in turns of `units` work units each.
 pub fn complete<T>(units: u32, mut step: impl FnMut(&Budget) -> Step<T>) -> Result<T> {
     loop {
         let budget = Budget::new(units);
@@ -40,7 +40,7 @@ pub fn complete<T>(units: u32, mut step: impl FnMut(&Budget) -> Step<T>) -> Resu
     }
 }
 
-/// What a table and its core do with an index.
+/// Test helpers that drive an index in the way that a table and its core do.
 pub trait Driven: IndexMethod {
     fn write(
         &mut self,
@@ -55,7 +55,7 @@ pub trait Driven: IndexMethod {
         Ok(())
     }
 
-    /// A piece of background work; true when there may be more.
+    /// Does one step of background work. Returns true if more may be left.
     fn maintenance(&mut self, budget: &Budget) -> Result<bool> {
         match self
             .work(budget)
@@ -76,7 +76,7 @@ pub trait Driven: IndexMethod {
 
 impl<E: IndexMethod> Driven for E {}
 
-/// A snapshot as it lies on disk: the header, and parts and pages with their ids.
+/// An index snapshot in its on-disk form, for tests: the header, and the parts and pages with their ids.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SavedIndex {
     pub header: Vec<u8>,
@@ -93,7 +93,8 @@ pub fn write_part(part: &SnapshotPart, units: u32) -> Vec<u8> {
     out
 }
 
-/// What a checkpoint would have on disk. Parts whose ids `before` has must have the same bytes.
+/// Serializes an index snapshot as a checkpoint would write it. Asserts that parts whose ids are also in `before` have the
+/// same bytes.
 pub fn write(
     (saved, pages): &(IndexSnapshot, PageTable<Page>),
     before: Option<&SavedIndex>,
@@ -123,7 +124,7 @@ pub fn write(
     }
 }
 
-/// Pages of a snapshot that an earlier one does not have.
+/// Counts the pages of `snapshot` that the earlier snapshot `before` does not have.
 pub fn new_pages(snapshot: &SavedIndex, before: &SavedIndex) -> usize {
     snapshot
         .pages
@@ -149,8 +150,8 @@ pub fn load<E: IndexMethod>(mut method: E, snapshot: &SavedIndex, units: u32) ->
     Ok(method)
 }
 
-/// Damages a snapshot in many ways. Loading it must fail with XX001 or give some index, and a short
-/// header must fail.
+/// Corrupts a snapshot in many ways, and asserts that each load either succeeds or fails with XX001. A truncated header
+/// must fail.
 pub fn refuses_damage<E: IndexMethod>(open: impl Fn() -> E, snapshot: &SavedIndex) {
     let is_read = |damage: &dyn Fn(&mut SavedIndex)| {
         let mut snapshot = snapshot.clone();

@@ -48,7 +48,7 @@ pub(in crate::index) struct Top {
 }
 
 impl Top {
-    /// Scores above `bound` are left out.
+    /// Creates a collector for the `k` smallest scores. Scores above `bound` are left out.
     pub(in crate::index) fn new(k: usize, bound: Option<f64>) -> Top {
         Top {
             k,
@@ -97,13 +97,12 @@ impl Top {
         best.chain(self.ties.iter().map(|(_, row)| *row))
     }
 
-    /// Whether there is a score to compare others with: of the k-th row, or one that was given.
+    /// Whether a cut-off score is known: either `k` rows have been collected, or a bound was given.
     pub(in crate::index) fn has_bound(&self) -> bool {
         self.bound.is_some() || self.best.len() >= self.k
     }
 
-    /// Whether a row with this score, or a larger one, is surely not among the result. Once it is
-    /// so for a score, it stays so.
+    /// Whether rows with this score or a larger one cannot be in the result. Once that is true for a score, it stays true.
     pub(in crate::index) fn is_beyond(&self, score: f64) -> bool {
         if self.bound.is_some_and(|bound| Score(score) > bound) {
             return true;
@@ -112,7 +111,7 @@ impl Top {
         self.best.len() >= self.k && worst().is_none_or(|worst| Score(score) > worst)
     }
 
-    /// The result, best first. Once begun, no row may be offered any more.
+    /// Returns the collected rows, best first. No row may be offered after the first call.
     pub(in crate::index) fn poll_sorted(&mut self, turn: &Turn<'_>) -> Poll<Vec<(f64, u32)>> {
         loop {
             if !self.ties.is_empty() {

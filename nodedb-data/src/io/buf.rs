@@ -50,7 +50,7 @@ impl Default for AlignedBuf {
 }
 
 impl AlignedBuf {
-    /// `len` zero bytes; the capacity is `len` in whole blocks, at least one.
+    /// Allocates a buffer of `len` zero bytes. Its capacity is `len` rounded up to whole blocks, and at least one block.
     pub fn zeroed(len: usize) -> AlignedBuf {
         let capacity = round_up(len.max(1));
         let layout = Self::layout(capacity);
@@ -70,7 +70,7 @@ impl AlignedBuf {
         Layout::from_size_align(capacity, ALIGNMENT).expect("a buffer's size fits an address space")
     }
 
-    /// Bytes that [`AlignedBuf::set_len`] accepts at most.
+    /// The largest length that [`AlignedBuf::set_len`] accepts, in bytes.
     pub fn capacity(&self) -> usize {
         self.capacity
     }
@@ -130,14 +130,14 @@ impl fmt::Debug for AlignedBuf {
     }
 }
 
-/// Buffers of one core, kept by power-of-two size for the next operation.
+/// A core's pool of reusable I/O buffers, grouped by power-of-two size.
 #[derive(Default)]
 pub struct BufPool {
     classes: [Vec<AlignedBuf>; CLASSES],
 }
 
 impl BufPool {
-    /// A buffer of `len` bytes with any content.
+    /// Takes a buffer of `len` bytes from the pool, or allocates one. Its content is arbitrary.
     pub fn take(&mut self, len: usize) -> AlignedBuf {
         let capacity = round_up(len.max(1)).next_power_of_two();
         let kept = self
@@ -148,7 +148,7 @@ impl BufPool {
         buf
     }
 
-    /// Keeps a buffer for later, or frees it when enough of its size are kept.
+    /// Returns a buffer to the pool, or frees it if the pool has enough buffers of that size.
     pub fn give(&mut self, buf: AlignedBuf) {
         // An empty buffer has no class: zero is no power of two.
         if let Some(class) = self.class(buf.capacity())
@@ -158,9 +158,8 @@ impl BufPool {
         }
     }
 
-    /// Keeps buffers of the largest sizes from the beginning. To get the memory of one from the
-    /// system, page by page as it is written to, takes half a millisecond, which a core has not
-    /// got once it serves (P2).
+    /// Allocates buffers of the largest sizes in advance and touches their pages. The page faults of one such buffer take
+    /// half a millisecond, which is too long once the core serves requests (P2).
     pub fn warm(&mut self) {
         for capacity in [KEPT_BYTES_MAX / 4, KEPT_BYTES_MAX / 2, KEPT_BYTES_MAX] {
             for _ in 0..kept_max(capacity).min(WARMED) {

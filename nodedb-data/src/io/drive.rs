@@ -28,7 +28,7 @@ pub fn run<T>(io: &IoHandle, main: impl Future<Output = T>) -> Option<T> {
     run_with(io, main, Vec::new())
 }
 
-/// Runs `main` to its end, and `background` beside it for as long.
+/// Runs `main` to completion, and polls the `background` futures until then.
 pub fn run_with<T>(
     io: &IoHandle,
     main: impl Future<Output = T>,

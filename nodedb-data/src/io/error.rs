@@ -4,7 +4,7 @@ use std::fmt;
 
 use nodedb_types::{Failure, SqlState};
 
-/// What a caller decides by.
+/// The kind of an I/O error, by which callers decide how to handle it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IoErrorKind {
     NotFound,
@@ -13,7 +13,7 @@ pub enum IoErrorKind {
     NoSpace,
     /// No file descriptor is left. Nothing was done, so it is handled like a full device.
     NoDescriptor,
-    /// The file is not open here: closed already, or another backend's.
+    /// This backend does not have the file open. It was closed already, or it belongs to another backend.
     NotOpen,
     /// Any other error of the operating system.
     Os(i32),
@@ -29,7 +29,7 @@ pub enum Stage {
     Allocate,
     /// Changing a name: rename, unlink, make a directory.
     Name,
-    /// Looking at a name or a size.
+    /// Querying a file's name or size.
     Inspect,
     Close,
 }
@@ -46,7 +46,7 @@ impl IoError {
         IoError { kind, stage }
     }
 
-    /// From an errno, as a positive number.
+    /// Creates an I/O error from an errno, given as a positive number.
     pub fn from_errno(errno: i32, stage: Stage) -> IoError {
         let kind = match errno {
             libc::ENOENT => IoErrorKind::NotFound,
@@ -65,8 +65,8 @@ impl IoError {
         IoError::from_errno(errno, stage)
     }
 
-    /// A full disk that left nothing unknown: anything but a failed sync. A sync that reports a
-    /// full disk may have dropped pages, so it counts as any failed sync does. A lack of descriptors counts too.
+    /// Whether the error is a full disk or a lack of file descriptors, after which the file's state is still known. A sync
+    /// that reports a full disk does not count, because it may have dropped pages like any failed sync.
     pub fn is_no_space(&self) -> bool {
         self.kind == IoErrorKind::NoSpace && self.stage != Stage::Sync
             || self.kind == IoErrorKind::NoDescriptor

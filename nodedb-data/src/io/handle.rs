@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::buf::BufPool;
 use super::{AlignedBuf, Completion, FileId, Io, IoError, IoOp, IoValue, OpenMode, Token};
 
-/// One core's files, shared by its tasks.
+/// The handle through which the tasks of one core do file I/O.
 pub struct IoHandle {
     inner: RefCell<Inner>,
     pool: RefCell<BufPool>,
@@ -68,22 +68,22 @@ impl IoHandle {
         self.inner.borrow_mut().io.wait(timeout);
     }
 
-    /// Operations not yet completed.
+    /// The number of operations that have not completed yet.
     pub fn in_flight(&self) -> usize {
         self.inner.borrow().io.in_flight()
     }
 
-    /// See [`Io::halted`].
+    /// Whether the simulated machine has lost power. See [`Io::halted`].
     pub fn halted(&self) -> bool {
         self.inner.borrow().io.halted()
     }
 
-    /// A buffer of `len` bytes with any content.
+    /// Returns an aligned buffer of `len` bytes from the pool. Its content is arbitrary.
     pub fn buffer(&self, len: usize) -> AlignedBuf {
         self.pool.borrow_mut().take(len)
     }
 
-    /// Gets the memory of large buffers before anybody waits for it.
+    /// Allocates large buffers in advance, so that no request has to wait for their memory.
     pub fn warm(&self) {
         self.pool.borrow_mut().warm();
     }
@@ -125,7 +125,8 @@ impl IoHandle {
         }
     }
 
-    /// Fills `buf` from `offset`; fewer bytes than its length only at the end of the file.
+    /// Reads from `offset` into `buf` and returns the number of bytes read. It is less than the buffer's length only at the
+    /// end of the file.
     pub async fn read(
         &self,
         file: FileId,
@@ -188,7 +189,7 @@ impl IoHandle {
             .map(drop)
     }
 
-    /// Gives the room of a range back; it reads as zeros then.
+    /// Returns the disk space of a byte range to the file system (punches a hole). The range then reads as zeros.
     pub async fn release(&self, file: FileId, offset: u64, len: u64) -> Result<(), IoError> {
         self.submit(IoOp::Release { file, offset, len })
             .await

@@ -41,16 +41,16 @@ pub use uring::probe_uring;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Token(pub u64);
 
-/// An open file of one backend instance. Not given again during its life.
+/// Identifies an open file within one I/O backend. A backend never reuses an id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct FileId(pub u32);
 
-/// Whether opening makes the file.
+/// Whether opening a file creates it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Create {
     /// The file must exist.
     Never,
-    /// Made when it is missing.
+    /// The file is created if it is missing.
     IfMissing,
     /// The file must be missing ([`IoErrorKind::Exists`] otherwise).
     New,
@@ -78,14 +78,14 @@ impl OpenMode {
         create: Create::Never,
         direct: false,
     };
-    /// Make a file that does not exist yet.
+    /// Create a file that does not exist yet.
     pub const CREATE_NEW: OpenMode = OpenMode {
         write: true,
         create: Create::New,
         direct: false,
     };
 
-    /// The same, bypassing the page cache.
+    /// Returns this mode with direct I/O, which bypasses the page cache.
     #[must_use]
     pub const fn direct(mut self) -> OpenMode {
         self.direct = true;
@@ -96,12 +96,13 @@ impl OpenMode {
 /// One operation. Paths are absolute or relative to the process; offsets and lengths are bytes.
 #[derive(Debug)]
 pub enum IoOp {
-    /// Yields [`IoValue::File`].
+    /// Opens a file. Yields [`IoValue::File`].
     Open {
         path: PathBuf,
         mode: OpenMode,
     },
-    /// Fills the buffer's length from `offset`. Yields [`IoValue::Bytes`], fewer at the end.
+    /// Reads from `offset` until the buffer is full. Yields the number of bytes read as [`IoValue::Bytes`], which is
+    /// smaller at the end of the file.
     Read {
         file: FileId,
         offset: u64,
@@ -127,13 +128,14 @@ pub enum IoOp {
         file: FileId,
         len: u64,
     },
-    /// Gives the room of a range back, which reads as zeros then. The file keeps its length.
+    /// Returns the disk space of a byte range to the file system (punches a hole). The range then reads as zeros, and the
+    /// file keeps its length.
     Release {
         file: FileId,
         offset: u64,
         len: u64,
     },
-    /// Replaces `to` when it exists.
+    /// Renames a file, and replaces `to` if it exists.
     Rename {
         from: PathBuf,
         to: PathBuf,
@@ -145,17 +147,17 @@ pub enum IoOp {
     CreateDir {
         path: PathBuf,
     },
-    /// Yields [`IoValue::Names`] in ascending order. For start-up only: the io_uring backend runs
-    /// it in the submitting thread, because the kernel has no such operation.
+    /// Lists a directory. Yields [`IoValue::Names`] in ascending order. Use it only at start-up: io_uring has no such
+    /// operation, so that backend runs it in the submitting thread.
     ListDir {
         path: PathBuf,
     },
-    /// Yields [`IoValue::Bytes`].
+    /// Gets the length of a file. Yields [`IoValue::Bytes`].
     Size {
         file: FileId,
     },
-    /// Free space of the file system that holds a directory, as far as this process may use it.
-    /// Yields [`IoValue::Bytes`]; the largest number where the file system does not say.
+    /// Gets the free space that this process may use on the file system of a directory. Yields [`IoValue::Bytes`], with the
+    /// largest possible number if the file system does not report it.
     FreeSpace {
         path: PathBuf,
     },
@@ -164,7 +166,7 @@ pub enum IoOp {
     },
 }
 
-/// What a successful operation yields.
+/// The result of a successful I/O operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum IoValue {
     Unit,
@@ -173,7 +175,7 @@ pub enum IoValue {
     Names(Vec<String>),
 }
 
-/// The end of one operation.
+/// The outcome of one finished I/O operation.
 #[derive(Debug)]
 pub struct Completion {
     pub token: Token,
@@ -187,8 +189,8 @@ pub trait Io {
     /// Starts an operation; it may be held back until the next [`Io::reap`] or [`Io::wait`].
     fn submit(&mut self, token: Token, op: IoOp);
 
-    /// Pushes what is held back to the kernel and appends finished operations, without blocking.
-    /// Returns how many were appended.
+    /// Submits queued operations to the kernel and appends finished operations to `out`, without blocking. Returns how many
+    /// were appended.
     fn reap(&mut self, out: &mut Vec<Completion>) -> usize;
 
     /// Blocks until an operation may have finished, the core's eventfd was written (which it

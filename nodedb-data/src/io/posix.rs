@@ -11,13 +11,13 @@ use std::path::Path;
 
 use super::{AlignedBuf, Create, IoError, IoOp, IoValue, OpenMode, Stage};
 
-/// A finished operation before its file has a [`super::FileId`].
+/// The result of a blocking operation, before a newly opened file is assigned a [`super::FileId`].
 pub(super) enum Done {
     Value(IoValue),
     Opened(File),
 }
 
-/// Mode of new files: the owner's alone, like the data directory.
+/// The permissions of new files. Only the owner has access, as for the data directory.
 pub(super) const FILE_MODE: u32 = 0o600;
 /// Mode of new directories.
 pub(super) const DIR_MODE: u32 = 0o700;
@@ -94,8 +94,8 @@ pub(super) fn open_flags(mode: OpenMode) -> i32 {
     access | create | if mode.direct { libc::O_DIRECT } else { 0 }
 }
 
-/// How to try again when a file system refuses O_DIRECT. The refused call may have made the file,
-/// so the second one must accept it.
+/// Returns the mode for retrying an open after the file system refused `O_DIRECT`. The failed call may have created the
+/// file, so this mode accepts an existing file.
 pub(super) fn without_direct(mode: OpenMode) -> OpenMode {
     let create = match mode.create {
         Create::New => Create::IfMissing,
@@ -161,7 +161,7 @@ fn read_full(file: &File, offset: u64, buf: &mut [u8]) -> std::io::Result<usize>
     Ok(done)
 }
 
-/// The mode of `fallocate` that gives room back.
+/// The `fallocate` mode that frees the space of a range and keeps the file's length.
 pub(super) const RELEASE: i32 = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
 
 fn allocate(file: &File, mode: i32, offset: u64, len: u64) -> Result<(), IoError> {

@@ -21,7 +21,7 @@ use super::{AlignedBuf, Completion, FileId, Io, IoError, IoErrorKind, IoOp, IoVa
 /// Threads of one core: enough that a read does not wait for a sync.
 const THREADS: usize = 4;
 
-/// The backend; see the module.
+/// The I/O backend that runs blocking system calls on a few threads, for hosts that forbid io_uring.
 pub struct ThreadIo {
     workers: Vec<Worker>,
     outcomes: Receiver<Outcome>,
@@ -57,7 +57,7 @@ struct Outcome {
 }
 
 impl ThreadIo {
-    /// `wake` is what the core is woken by.
+    /// Creates the backend and starts its threads. `wake` is the signal that wakes the core.
     pub fn new(wake: Option<Arc<Wake>>) -> std::io::Result<ThreadIo> {
         let finished = Wake::new()?;
         let (sender, outcomes) = channel();

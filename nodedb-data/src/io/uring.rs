@@ -40,7 +40,7 @@ const ENTRIES: u32 = 256;
 /// User data of the poll on the core's eventfd.
 const WAKE: u64 = u64::MAX;
 
-/// The backend; see the module.
+/// The I/O backend that uses io_uring.
 pub struct UringIo {
     ring: IoUring,
     flights: Vec<Option<Flight>>,
@@ -165,7 +165,7 @@ fn new_ring(entries: u32) -> std::io::Result<IoUring> {
 }
 
 impl UringIo {
-    /// To be called on the thread that will use it. `wake` is what the core is woken by.
+    /// Creates the backend. Call it on the thread that will use it. `wake` is the signal that wakes the core.
     pub fn new(wake: Option<Arc<Wake>>) -> std::io::Result<UringIo> {
         let ring = new_ring(ENTRIES)?;
         Ok(UringIo {

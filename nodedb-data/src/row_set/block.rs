@@ -76,7 +76,7 @@ impl BlockSet {
         BlockSet::from_words(words)
     }
 
-    /// From ids in ascending order; repeats are allowed.
+    /// Creates a set from ids in ascending order. Duplicates are allowed.
     pub fn from_sorted(ids: impl IntoIterator<Item = u16>) -> BlockSet {
         let mut list: Vec<u16> = ids.into_iter().collect();
         debug_assert!(list.is_sorted());
@@ -84,7 +84,7 @@ impl BlockSet {
         BlockSet::from_ascending(list)
     }
 
-    /// From ids each of which is larger than the one before.
+    /// Creates a set from ids in strictly ascending order.
     pub fn from_ascending(list: Vec<u16>) -> BlockSet {
         if list.len() <= SPARSE_MAX {
             return BlockSet(Form::Sparse(list));
@@ -133,7 +133,7 @@ impl BlockSet {
         }
     }
 
-    /// True when the id was not there.
+    /// Adds an id. Returns true if it was not in the set.
     pub fn insert(&mut self, low: u16) -> bool {
         match &mut self.0 {
             Form::Sparse(list) => {
@@ -168,7 +168,7 @@ impl BlockSet {
         }
     }
 
-    /// True when the id was there.
+    /// Removes an id. Returns true if it was in the set.
     pub fn remove(&mut self, low: u16) -> bool {
         match &mut self.0 {
             Form::Sparse(list) => match list.binary_search(&low) {
@@ -194,7 +194,7 @@ impl BlockSet {
         }
     }
 
-    /// Ascending.
+    /// Iterates over the ids in ascending order.
     pub fn iter(&self) -> Ids<'_> {
         match &self.0 {
             Form::Sparse(list) => Ids::Sparse(list.iter()),
@@ -256,8 +256,8 @@ impl BlockSet {
         }
     }
 
-    /// The next 64 ids, from a multiple of 64, of which some at or above `low` are there: their
-    /// number by 64, and a bit for each that is there, the lowest for the first.
+    /// Returns the first 64-bit word of the set's bitmap that has an id at or above `low`, as the word's index and its
+    /// bits. Bit 0 stands for the id `64 * index`.
     pub fn next_word(&self, low: u16) -> Option<(usize, u64)> {
         let (first, mask) = bit(low);
         match &self.0 {
@@ -279,7 +279,7 @@ impl BlockSet {
         }
     }
 
-    /// Fills `to` with a bit for each id from 64 times `first` on, the lowest bit for the first.
+    /// Copies the set's bitmap into `to`, starting at word `first`. Bit 0 of `to[0]` stands for the id `64 * first`.
     pub fn copy_words(&self, first: usize, to: &mut [u64]) {
         match &self.0 {
             Form::Sparse(list) => {
@@ -332,7 +332,7 @@ impl BlockSet {
         ids
     }
 
-    /// Keeps what is in both.
+    /// Keeps only the ids that are also in `other`.
     pub fn intersect(&mut self, other: &BlockSet) {
         match (&mut self.0, &other.0) {
             (Form::Sparse(mine), Form::Sparse(theirs)) if is_comparable(mine, theirs) => {
@@ -354,7 +354,7 @@ impl BlockSet {
         }
     }
 
-    /// Adds what is in the other.
+    /// Adds all ids that are in `other`.
     pub fn union(&mut self, other: &BlockSet) {
         if other.is_empty() {
             return;
@@ -393,7 +393,7 @@ impl BlockSet {
         }
     }
 
-    /// Takes out what is in the other.
+    /// Removes all ids that are in `other`.
     pub fn subtract(&mut self, other: &BlockSet) {
         if other.is_empty() {
             return;
@@ -505,7 +505,7 @@ fn merge(mine: &[u16], theirs: &[u16]) -> Vec<u16> {
     merged
 }
 
-/// A set under way: always words, so that adding costs the same however many there are.
+/// Builds a [`BlockSet`]. It always uses a bitmap, so adding an id takes constant time.
 pub struct BlockBuilder(Box<Words>);
 
 impl Default for BlockBuilder {
@@ -520,7 +520,7 @@ impl BlockBuilder {
         self.0[word] |= mask;
     }
 
-    /// Adds the ids of bits, the lowest of which is 64 times `at`.
+    /// Adds the ids of the set bits in `bits`. Bit 0 stands for the id `64 * at`.
     pub fn insert_word(&mut self, at: usize, bits: u64) {
         self.0[at] |= bits;
     }
@@ -541,7 +541,7 @@ impl BlockBuilder {
     }
 }
 
-/// The set bits of words, ascending.
+/// An iterator over the positions of the set bits in a bitmap, in ascending order.
 #[derive(Clone)]
 pub struct Bits<'a> {
     words: &'a Words,

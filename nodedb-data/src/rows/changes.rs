@@ -31,7 +31,7 @@ struct Change {
 /// Above this many changes a block keeps only the newest of each row.
 const BLOCK_CHANGES: usize = 1 << 16;
 
-/// Rows with a version above the oldest snapshot that anybody reads.
+/// Tracks the rows of a table that have changed since the oldest snapshot that is still in use.
 #[derive(Default)]
 pub struct Changes {
     /// In the order of recording.
@@ -46,13 +46,12 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// A row gets a version of `commit` (or ends then). Called before the first of its
-    /// structures is touched.
+    /// Records that a row is written or deleted at `commit`. Call it before the row's versions or index entries change.
     pub fn record(&mut self, commit: CommitTs, surrogate: Surrogate) {
         self.record_run(commit, IdRun::one(surrogate));
     }
 
-    /// The same for rows with neighbouring ids. They count as one change.
+    /// Records that a run of rows with consecutive ids is written or deleted at `commit`. The run counts as one change.
     pub fn record_run(&mut self, commit: CommitTs, ids: IdRun) {
         let mark = self.mark();
         self.log.push((commit, ids));
@@ -65,7 +64,7 @@ impl Changes {
         }
     }
 
-    /// What is recorded from now on comes at or after this.
+    /// Returns the current position in the sequence of changes. All changes recorded from now on are at or after it.
     pub fn mark(&self) -> Mark {
         Mark(self.first + self.log.len() as u64)
     }
@@ -101,8 +100,8 @@ impl Changes {
             .map(|(block, _)| *block)
     }
 
-    /// Rows changed at or after `mark`, however high their timestamps. Changes that a trim took
-    /// away since are missing, and a reader that holds its snapshot cannot need them.
+    /// Returns the rows that changed at or after `mark`, whatever their commit timestamps. Changes that were trimmed since
+    /// then are missing, but a reader that still holds its snapshot does not need them.
     pub fn after(&self, mark: Mark) -> RowSet {
         let skip = (mark.0.saturating_sub(self.first) as usize).min(self.log.len());
         let rows = self.log.iter_from(skip);
@@ -110,18 +109,18 @@ impl Changes {
         rows.map(Surrogate::get).collect()
     }
 
-    /// How many changes it remembers.
+    /// The number of changes that are currently kept.
     pub fn remembered(&self) -> usize {
         self.log.len()
     }
 
-    /// Readers below this do not find all changes any more.
+    /// The oldest snapshot for which all later changes are still known.
     pub fn floor(&self) -> CommitTs {
         self.floor
     }
 
-    /// Forgets changes at or below `oldest`, but no more than `max` of them; true when there may be
-    /// more. Readers below that have to fail, see [`Changes::floor`].
+    /// Discards up to `max` changes that were committed at or before `oldest`. Returns true if more may be left. Readers
+    /// with older snapshots must then fail; see [`Changes::floor`].
     pub fn trim(&mut self, oldest: CommitTs, max: usize) -> bool {
         for _ in 0..max {
             match self.log.front() {

@@ -17,14 +17,14 @@ use crate::rows::Version;
 use crate::store::buffer_pool::PendingRead;
 use crate::store::columns::scan::ScanColumn;
 
-/// Rows that are asked for at once: where they are stored column by column, more cost less.
+/// The maximum number of rows that are read at once. Columnar storage is cheaper to read in large batches.
 pub(super) const ROWS_MAX: usize = 4096;
 /// Cells of one batch, bytes: what one step may work on.
 const BATCH_BYTES_MAX: usize = 64 << 10;
 /// Bytes of a document that are searched for a unit.
 const SEARCHED_PER_UNIT: usize = 512;
 
-/// The columns that are wanted of each row, and memory for them.
+/// The columns to read from each row, with buffers for their values.
 pub(super) struct Columns {
     inputs: Vec<Input>,
     /// Some are fields of documents, which are searched row by row.
@@ -58,7 +58,7 @@ impl Columns {
         })
     }
 
-    /// The same for columns that are sent as they are.
+    /// Prepares to read columns that are sent to the requester unchanged, and not used in a computation.
     pub(super) fn to_send(of: &Collection, inputs: &[Input]) -> Result<Columns> {
         let purpose = Purpose::Send;
         Ok(Columns {
@@ -67,7 +67,7 @@ impl Columns {
         })
     }
 
-    /// Texts of this one of the wanted columns may come as a dictionary array.
+    /// Allows the wanted text column at position `at` to be returned as a dictionary array.
     pub(super) fn take_by_word(&mut self, at: usize) {
         self.wanted[at].is_by_word = true;
     }
@@ -96,7 +96,7 @@ fn is_by_word(array: &ArrayRef) -> bool {
     matches!(array.data_type(), Arrow::Dictionary(..))
 }
 
-/// The texts of a dictionary array; others as they are.
+/// Expands a dictionary array into a plain array of texts. Other arrays are returned unchanged.
 pub(super) fn by_value(array: &ArrayRef) -> Result<ArrayRef> {
     if !is_by_word(array) {
         return Ok(array.clone());
@@ -106,7 +106,8 @@ pub(super) fn by_value(array: &ArrayRef) -> Result<ArrayRef> {
 }
 
 impl Part {
-    /// How many of the first of these rows are known to have values outside of the bounds.
+    /// Returns how many leading rows of `ids` can be skipped, because zone maps show that their values are outside
+    /// `bounds`.
     pub(super) async fn count_pruned(
         &self,
         cx: &Context,
@@ -124,9 +125,8 @@ impl Part {
         .await
     }
 
-    /// The wanted columns of the first of these rows, as of the snapshot: of as many as make a batch of
-    /// bounded size. A row with a wanted out-of-line value is a batch by itself. The ids ascend, and each of the rows is
-    /// visible.
+    /// Reads the wanted columns at the snapshot, for as many leading rows of `ids` as fit a batch of bounded size. A row
+    /// with a wanted out-of-line value gets a batch of its own. The ids must ascend, and each row must be visible.
     pub(super) async fn columns(
         &self,
         cx: &Context,

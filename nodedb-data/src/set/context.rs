@@ -16,16 +16,16 @@ use nodedb_types::{CommitTs, CoreId, Failure, Result, SqlState};
 use crate::offload::{Host, Requester, Task};
 use crate::pace::{Budget, Turn};
 
-/// Where the frames of one reply go.
+/// The destination of the frames of one reply.
 pub trait Sink {
-    /// Takes the frame out of `frame` when there is credit; else `Pending`, and the task is woken
-    /// when there may be some.
+    /// Sends the frame in `frame` and takes it out, if the reader has granted credit. Otherwise returns `Pending`, and
+    /// wakes the task when there may be credit.
     fn poll_send(&mut self, frame: &mut Option<Frame>, cx: &mut TaskContext<'_>) -> Poll<()>;
 
-    /// The reader has gone.
+    /// Whether the reader of the reply has gone away.
     fn is_cancelled(&self) -> bool;
 
-    /// Whether frames wait for the reader.
+    /// Whether the reader has frames that it has not read yet.
     fn has_backlog(&self) -> bool {
         false
     }
@@ -36,7 +36,7 @@ pub trait Sink {
     }
 }
 
-/// All of it for one query.
+/// The context of one query on a core: its statement, the core's services, and the sink for its reply.
 pub struct Context {
     statement: Arc<Statement>,
     host: Rc<dyn Host>,
@@ -92,7 +92,8 @@ impl Context {
         self.cpu_ns.get()
     }
 
-    /// The same including the present piece. `None` if the work is not metered.
+    /// The CPU time in nanoseconds measured by [`Context::metered`], including the poll that is running. Returns `None` if
+    /// the work is not metered.
     pub(super) fn metered_ns(&self) -> Option<u64> {
         let began = self.piece_began_ns.get()?;
         Some(self.cpu_ns.get() + self.host.cpu_ns().saturating_sub(began))
@@ -115,8 +116,8 @@ impl Context {
         }
     }
 
-    /// Pays `units` for what was done; waits for the next turn when nothing is left, and looks
-    /// then whether the work is still wanted.
+    /// Charges `units` for finished work. If the budget is used up, waits for the next turn and then checks for
+    /// cancellation and timeout.
     pub async fn spend(&self, units: u32) -> Result<()> {
         if self.budget().spend(units) {
             return Ok(());
@@ -142,8 +143,7 @@ impl Context {
         }
     }
 
-    /// Drives a pollable step to its end. Each turn begins with a look whether the work is still
-    /// wanted.
+    /// Drives a pollable step to completion. Checks for cancellation and timeout each time the step resumes.
     pub async fn drive<T>(&self, mut step: impl FnMut(&Turn<'_>) -> Poll<Result<T>>) -> Result<T> {
         let mut first = true;
         self.budget()
@@ -166,7 +166,7 @@ impl Context {
         .await
     }
 
-    /// Runs `work` and adds up the CPU time of its pieces where `measure` says so.
+    /// Runs `work`. If `measure` is true, adds up the CPU time of its polls.
     pub async fn metered<T>(&self, measure: bool, work: impl Future<Output = T>) -> T {
         let mut work: Pin<Box<dyn Future<Output = T> + '_>> = Box::pin(work);
         poll_fn(|cx| {

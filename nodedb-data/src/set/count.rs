@@ -21,7 +21,7 @@ use crate::store::buffer_pool::PendingRead;
 const CHANGED_MAX: usize = 256;
 const TRIES_MAX: u32 = 4;
 
-/// The rows of a set that one index answers; `None` where they have to be looked at.
+/// Counts the matching rows from one index, without reading them. Returns `None` if the rows must be examined instead.
 pub(super) async fn by_index(part: &Part, cx: &Context) -> Result<Option<u64>> {
     let SetExpr::Source(at) = &part.set else {
         return Ok(None);

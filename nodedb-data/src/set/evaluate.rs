@@ -24,16 +24,16 @@ use crate::index::Truth;
 use crate::pace::{BLOCK_OPERATION, ROW_READ};
 use crate::row_set::BlockSet;
 
-/// Which state the leaves are asked about.
+/// Selects the row versions against which the predicates of a set expression are evaluated.
 #[derive(Clone, Copy)]
 pub(super) enum EvaluatedState<'a> {
-    /// The applied state; answers about rows of U mean nothing.
+    /// The latest applied state. Results are meaningless for rows that changed since the snapshot (the set U).
     Applied,
-    /// The visible versions of these rows of U, row by row.
+    /// The versions that the snapshot sees of these changed rows (rows of U). They are evaluated one by one.
     Visible(&'a BlockSet),
 }
 
-/// One block and the state to evaluate.
+/// The scope of one evaluation: a block of rows, and which of their versions to use.
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
     pub(super) block: u16,
@@ -43,8 +43,8 @@ pub(super) struct Scope<'a> {
 type Evaluation<'a> = Pin<Box<dyn Future<Output = Result<Truth>> + 'a>>;
 
 impl Part {
-    /// The value of `set` in a block, for the rows of `wanted` (`None`: for all alive). It lies
-    /// inside `wanted`. `unknown`: whether unknown rows matter; else they may be left out.
+    /// Evaluates `set` in one block for the rows of `wanted`, or for all live rows if that is `None`. The result has no
+    /// rows outside `wanted`. If `unknown` is false, rows with an unknown result may be left out.
     pub(super) fn evaluate_set<'a>(
         &'a self,
         cx: &'a Context,

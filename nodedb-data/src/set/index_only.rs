@@ -23,8 +23,9 @@ use crate::pace::{BLOCK_OPERATION, INDEX_STEP};
 use crate::row_set::{RowSet, RowSetBuilder};
 use crate::rows::{Mark, Rows};
 
-/// The query on each shard, with its index source alone as the set, if that index has all that the query reads. The
-/// other sources are expressions, which the caller tests.
+/// Prepares an index-only read, with one part for each shard. Returns `None` unless the query's index has all columns that
+/// the query reads. Each part's set is only the index predicate. The other sources are expressions, which the caller must
+/// test.
 pub(super) fn parts_of(query: &SetQuery, shards: &[Rc<dyn Rows>]) -> Result<Option<Vec<Part>>> {
     let Some(at) = query.sole_lookup() else {
         return Ok(None);
@@ -55,7 +56,7 @@ pub(super) fn parts_of(query: &SetQuery, shards: &[Rc<dyn Rows>]) -> Result<Opti
     Ok((!parts.is_empty()).then_some(parts))
 }
 
-/// Reads some columns of the rows of [`parts_of`]. A batch may have rows of several shards.
+/// Runs an index-only read over the parts that [`parts_of`] returns. A batch may have rows of several shards.
 pub(super) struct Reader<'a> {
     cx: &'a Context,
     /// The shards that are not done.
@@ -64,9 +65,9 @@ pub(super) struct Reader<'a> {
     phase: Phase,
     /// For the rows of U.
     columns: Columns,
-    /// Rows that were taken from entries.
+    /// The number of rows whose values came from index entries.
     pub(super) from_index: u64,
-    /// Rows that were read.
+    /// The number of rows that were read from the table.
     pub(super) fetched: u64,
 }
 
@@ -80,7 +81,7 @@ enum Phase {
 }
 
 impl<'a> Reader<'a> {
-    /// `parts` is not empty. `inputs` are whole columns, none twice.
+    /// Creates an index-only reader. `parts` must not be empty, and `inputs` must be distinct whole columns.
     pub(super) fn new(
         cx: &'a Context,
         parts: &'a [Part],
@@ -105,7 +106,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// The next batch, which is not empty.
+    /// Returns the next batch, which is never empty, or `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<RecordBatch>> {
         while let Some(part) = self.parts.first().filter(|_| !self.sink.is_full()) {
             self.cx.spend(INDEX_STEP).await?;

@@ -43,7 +43,7 @@ enum Ranges {
     One(Range),
     /// Whole keys, and the one that is next.
     Points(SortedKeys, SortedCursor),
-    /// The same of values of the key's first column.
+    /// Values of the key's first column, each a key prefix, and a cursor at the next value.
     Prefixes(SortedKeys, SortedCursor),
 }
 
@@ -198,7 +198,8 @@ impl Ranges {
 }
 
 impl Keys {
-    /// `is_whole`: the condition is on the whole key, not on the first of its columns.
+    /// Prepares a condition on the primary key. `is_whole` is true if it is on the whole key, and false if it is on the
+    /// key's first column only.
     pub(super) fn new(op: &Op, is_whole: bool) -> Result<Keys> {
         let of_list = |points: SortedKeys| match is_whole || points.is_empty() {
             true => Keys::of_list(points),
@@ -272,7 +273,8 @@ impl Keys {
         }
     }
 
-    /// `all`: rows alive. A range of unknown width is guessed as a third of them.
+    /// Estimates the condition's result size and cost. `all` is the number of live rows. A range of unknown width is
+    /// assumed to match a third of them.
     pub(super) fn estimate(&self, all: u64) -> Estimate {
         let rows = match (self.done, self.rows_max) {
             (true, _) => self.rows.len(),
@@ -369,7 +371,7 @@ impl Keys {
         Poll::Ready(Ok(()))
     }
 
-    /// Where a walk along all keys may begin.
+    /// Returns the key at which an ordered scan of the key index can start without missing a match.
     pub(super) fn walk_from(&self, direction: Direction) -> Option<Bytes> {
         let range = match direction {
             Direction::Ascending => self.ranges.first(),
@@ -378,7 +380,7 @@ impl Keys {
         range.and_then(|range| range.start(direction))
     }
 
-    /// Whether no key from this one on meets the condition.
+    /// Whether an ordered scan can stop, because no key from `key` on meets the condition.
     pub(super) fn is_over(&self, key: &[u8], direction: Direction) -> bool {
         match direction {
             Direction::Ascending => self.ranges.last().is_none_or(|range| range.is_below(key)),

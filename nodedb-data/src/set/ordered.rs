@@ -18,11 +18,11 @@ use super::sorter::{Sorted, Sorter};
 use super::walk;
 use crate::row_set::BlockSet;
 
-/// What orders rows.
+/// The source of a query's sort order: the primary key or an ordered index.
 #[derive(Clone, Copy)]
 pub(super) enum OrderSource<'q> {
     Key,
-    /// By its first columns.
+    /// Orders by the first `columns` columns of an index.
     Index {
         index: IndexId,
         columns: usize,
@@ -40,7 +40,8 @@ fn size(entry: &Entry) -> usize {
     ENTRY_BYTES + entry.0.len() + entry.1.len()
 }
 
-/// Sends all rows of the parts in order; gives their number before the limit, if all were found.
+/// Sends the matching rows of all parts in sorted order. Returns their number before the limit is applied, or `None` if it
+/// stopped before finding them all.
 pub(super) async fn send(
     cx: &Context,
     parts: &[Part],
@@ -67,13 +68,13 @@ pub(super) async fn send(
     Ok(Some(found))
 }
 
-/// Sorts the last run, which is paid for beforehand.
+/// Charges the work units for sorting the last run, then sorts it and returns all items in order.
 pub(super) async fn finish<T: Ord>(cx: &Context, sorter: Sorter<T>) -> Result<Sorted<T>> {
     cx.spend(sorter.finish_units()).await?;
     Ok(sorter.finish())
 }
 
-/// Rows with their places, of which the first are kept.
+/// Collects rows with their sort keys, and keeps the first rows in sort order, up to the limit.
 pub(super) struct Gather<'a> {
     cx: &'a Context,
     by: OrderSource<'a>,
@@ -106,8 +107,8 @@ impl<'a> Gather<'a> {
         }
     }
 
-    /// True when a row with these order bytes, or larger ones in the direction, may be kept. They are
-    /// those of the whole index, of which the rows are ordered by the beginning.
+    /// Whether a row with the index key `order`, or a later key in scan direction, could still be kept. `order` covers all
+    /// columns of the index, although the rows may be sorted by only its first columns.
     pub(super) fn wants_from(&self, order: &[u8]) -> bool {
         let order = turn(order.into(), self.direction);
         self.sorter.wants(|worst| {
@@ -123,7 +124,7 @@ impl<'a> Gather<'a> {
         Ok(())
     }
 
-    /// Takes the rows of a block in, each with its order bytes and key.
+    /// Adds the given rows of a block to the sort, each with its sort key and its primary key.
     pub(super) async fn add(
         &mut self,
         at: usize,

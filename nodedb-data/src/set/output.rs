@@ -69,7 +69,8 @@ fn name_and_type(collection: &Collection, column: &OutputColumn) -> Result<(Stri
 }
 
 impl Batcher {
-    /// `source` tells for a source by its position whether it is an expression.
+    /// Creates a batcher for the output columns. `source` returns the expression of the source at a given position, or
+    /// `None` if that source is not an expression.
     pub(super) fn new(
         collection: &Collection,
         columns: &[OutputColumn],
@@ -119,15 +120,15 @@ impl Batcher {
         self.batch.rows() > 0 && self.batch.bytes() + cells > FRAME_BYTES_MAX
     }
 
-    /// Whether the output needs an out-of-line value of the row. It must then be the only row of its batch.
+    /// Whether the output needs an out-of-line value of the row. Such a row must be alone in its batch.
     pub(super) fn is_large(&self, row: &RowView<'_>) -> bool {
         let shown = self.cells.iter().filter_map(Cell::column);
         let tested = self.deferred.iter().flat_map(|d| d.expression.columns());
         row.has_out_of_line(shown.chain(tested))
     }
 
-    /// Appends a row of `shard`. `truth` answers for index sources. [`Batcher::evaluate_full`] must follow, or
-    /// [`Batcher::finish_large`] for a large row.
+    /// Appends a row of `shard` to the batch. `truth` returns the row's result for an index source. The caller must then
+    /// call [`Batcher::evaluate_full`], or [`Batcher::finish_large`] for a large row.
     pub(super) fn push(
         &mut self,
         shard: ShardId,
@@ -170,7 +171,7 @@ impl Batcher {
         Ok(())
     }
 
-    /// The batch; this is empty afterwards and can be used again.
+    /// Returns the finished batch. The batcher is then empty and can be reused.
     pub(super) async fn finish(&mut self, cx: &Context) -> Result<RecordBatch> {
         for deferred in &mut self.deferred {
             deferred.evaluate_pending(cx, &mut self.batch).await?;
@@ -178,7 +179,7 @@ impl Batcher {
         self.batch.finish()
     }
 
-    /// The batch of one large row.
+    /// Finishes a batch that holds one large row, and reads the row's out-of-line values into it.
     pub(super) async fn finish_large(
         &mut self,
         cx: &Context,

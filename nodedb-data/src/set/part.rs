@@ -35,18 +35,18 @@ pub(super) struct Part {
     pub(super) rows: Rc<dyn Rows>,
     pub(super) collection: Arc<Collection>,
     pub(super) leaves: Vec<Leaf>,
-    /// The query's expression, the operands of each AND and OR cheapest first.
+    /// The query's set expression, with the operands of each AND and OR sorted cheapest first.
     pub(super) set: SetExpr,
-    /// Rows read to decide a predicate or a score.
+    /// The number of rows that were read to evaluate a predicate or a score.
     pub(super) examined: Cell<u64>,
     pub(super) hints: Hints,
-    /// A scan took the set from an earlier query.
+    /// Whether a scan reused the row set that an earlier query computed.
     pub(super) is_set_reused: Cell<bool>,
-    /// The set is reported or shared, so it must be built whole.
+    /// Whether the complete row set must be built, because it is reported or shared with other queries.
     pub(super) needs_whole_set: bool,
 }
 
-/// A source made ready on one shard.
+/// One predicate (source) of a set query, prepared for one shard.
 pub(super) struct Leaf {
     form: Form,
     /// Rows found true, and blocks answered.
@@ -104,7 +104,7 @@ impl Expression {
         batch.rows() >= EXPRESSION_ROWS_MAX || batch.bytes() >= EXPRESSION_BYTES_MAX
     }
 
-    /// One value for each row of the batch, which is empty afterwards.
+    /// Evaluates the predicate for each row of the batch, and leaves the batch empty.
     pub(super) async fn evaluate(
         &self,
         cx: &Context,
@@ -114,12 +114,12 @@ impl Expression {
         Expression::truths(&cx.evaluate(&self.expression, &batch).await?, &batch)
     }
 
-    /// Positions of the columns that it reads.
+    /// The positions of the columns that the expression reads.
     pub(super) fn columns(&self) -> impl Iterator<Item = usize> {
         self.inputs.iter().map(|input| input.column)
     }
 
-    /// Its value for a row with out-of-line values.
+    /// Evaluates the predicate for one row that has out-of-line values.
     pub(super) async fn evaluate_stub(
         &self,
         cx: &Context,
@@ -202,7 +202,7 @@ impl Part {
         Ok(part)
     }
 
-    /// What making the sources ready took, units, about: much where much is to be looked up.
+    /// The approximate cost of preparing the sources, in work units. It is high if they look up many values.
     pub(super) fn setup_units(&self) -> u32 {
         let setup = self.leaves.iter().map(|leaf| leaf.estimate(0).setup);
         setup.sum::<u64>().min(u64::from(UNITS_PER_TURN)) as u32
@@ -212,7 +212,7 @@ impl Part {
         self.rows.shard()
     }
 
-    /// The same expression with operands in order of their price, and the price.
+    /// Returns `set` with the operands of each AND and OR sorted cheapest first, together with its estimated cost.
     fn arrange(&self, set: &SetExpr) -> Result<(SetExpr, u64)> {
         let all = self.rows.rows_alive();
         let operands = |terms: &[SetExpr]| {
@@ -298,8 +298,8 @@ impl Part {
         leaf.ok_or_else(|| Failure::internal("a query names a source that is not there"))
     }
 
-    /// Reads rows as of the snapshot and shows them to `see`, paying `units` for each beyond
-    /// finding it. Rows that are not visible are passed over.
+    /// Reads rows at the snapshot and calls `see` for each. Rows that are not visible are skipped. Each row costs `units`
+    /// in addition to the cost of finding it.
     pub(super) async fn read_each(
         &self,
         cx: &Context,
@@ -329,7 +329,7 @@ impl Part {
         .await
     }
 
-    /// The value of a source for single rows of a block, from their visible versions.
+    /// Evaluates a source for the given rows of a block, one by one, on their visible versions.
     pub(super) async fn row_wise(
         &self,
         cx: &Context,
@@ -403,7 +403,7 @@ impl Part {
         Ok(())
     }
 
-    /// What `EXPLAIN ANALYZE` shows of each source, added up over shards.
+    /// Adds this shard's statistics for each source to `to`, for `EXPLAIN ANALYZE`.
     pub(super) fn report(&self, to: &mut [SourceReport]) {
         for (leaf, report) in self.leaves.iter().zip(to) {
             let (rows, blocks) = leaf.tally.get();
@@ -447,8 +447,8 @@ fn is_deeper(set: &SetExpr, levels: usize) -> bool {
     }
 }
 
-/// The index by its id; control plans only with public ones, which every shard has. One that was
-/// dropped since is a changed schema: control plans again.
+/// Looks up an index on a shard. Plans use only public indexes, which every shard has. If the index was dropped since
+/// planning, it fails with a serialization failure, and the control plane plans again.
 pub(super) fn index_of(rows: &dyn Rows, index: nodedb_types::IndexId) -> Result<SharedIndex> {
     let found = rows.index(index);
     found.ok_or_else(|| {
@@ -476,7 +476,7 @@ impl Leaf {
         }
     }
 
-    /// `all`: rows alive.
+    /// Estimates the source's result size and cost. `all` is the number of live rows.
     pub(super) fn estimate(&self, all: u64) -> Estimate {
         match &self.form {
             Form::Index { method, source } => method.borrow().estimate(&source.borrow()),
@@ -504,7 +504,8 @@ impl Leaf {
         self.add_to_tally(truth.yes.len(), 1);
     }
 
-    /// Adds the CPU time since `from_ns` of [`Context::metered_ns`].
+    /// Adds the CPU time since `from_ns` to this source's statistics. `from_ns` is an earlier result of
+    /// [`Context::metered_ns`].
     pub(super) fn add_time(&self, cx: &Context, from_ns: Option<u64>) {
         if let Some(from_ns) = from_ns {
             let spent_ns = cx.metered_ns().unwrap_or(from_ns).saturating_sub(from_ns);

@@ -78,7 +78,7 @@ impl PartialEq for Scored {
 
 impl Eq for Scored {}
 
-/// What the ranking of all parts came to.
+/// The summary of a ranking over all parts: the size of the row set and the strategy used.
 pub(super) struct Outcome {
     pub(super) set_rows: u64,
     pub(super) how: String,

@@ -14,7 +14,7 @@ use super::send::MemoryCharge;
 use crate::index::{Ranked, SharedIndex};
 use crate::row_set::RowSet;
 
-/// The sample of this core's shards for a query that wants `k` rows.
+/// Samples the recall of a vector index on this core's shards, for a query that wants `k` rows.
 pub(super) async fn sample(
     cx: &Context,
     parts: &[Part],

@@ -33,13 +33,13 @@ struct Totals {
     from_index: u64,
 }
 
-/// Answers a set query over this core's shards of its collection; the caller has waited for what
-/// the statement must see, and sends the last frame. Gives the report that `explain` asks for.
+/// Runs a set query over this core's shards of a table. Returns a report if the query's `explain` is set. The caller must
+/// first wait for the commits that the statement must see, and must send the last frame afterwards.
 ///
-/// A count with a limit stops there: it is the smaller of the two.
+/// A count with a limit stops counting at the limit.
 ///
-/// Fails with 57014 when nobody wants the answer any more, 53200 when the statement's memory is
-/// used up, 72000 when its snapshot is too old, and whatever an expression fails with.
+/// Fails with 57014 if the query is cancelled, with 53200 if the statement's memory is used up, with 72000 if its snapshot
+/// is too old, or with the error of an expression.
 pub async fn run(
     query: &SetQuery,
     shards: Vec<Rc<dyn Rows>>,
@@ -395,8 +395,8 @@ fn describe(source: &Source, part: Option<&Part>, collection: Option<&Collection
     }
 }
 
-/// Whether a row that was changed since the snapshot of `before` is in the query's set, by its version
-/// there or by that of `after`.
+/// Whether any row that changed since the snapshot of `before` matches the query, either at that snapshot or at the
+/// snapshot of `after`.
 pub async fn has_changed(
     query: &SetQuery,
     shards: Vec<Rc<dyn Rows>>,

@@ -32,12 +32,12 @@ pub(super) struct Scan<'a> {
     found: Option<RowSet>,
 }
 
-/// The rows of one piece that satisfy the predicate at the snapshot.
+/// One chunk of a scan's result: rows of one block that satisfy the predicate at the snapshot.
 pub(super) struct ScanChunk {
     pub(super) block: u16,
-    /// Those that have not changed since.
+    /// The matching rows that have not changed since the snapshot.
     pub(super) steady: BlockSet,
-    /// Those of U, by their visible versions.
+    /// The rows that changed since the snapshot (the set U) and whose visible versions match.
     pub(super) changed: BlockSet,
 }
 
@@ -46,7 +46,7 @@ impl ScanChunk {
         (self.steady.len() + self.changed.len()) as u64
     }
 
-    /// All of them.
+    /// Returns all matching rows of the chunk, changed or not.
     pub(super) fn into_rows(self) -> BlockSet {
         let mut rows = self.steady;
         rows.union(&self.changed);
@@ -55,7 +55,7 @@ impl ScanChunk {
 }
 
 impl<'a> Scan<'a> {
-    /// `limited`: the caller may stop before the end.
+    /// Starts a scan of a part. `limited` says that the caller may stop before the end.
     pub(super) fn new(part: &'a Part, cx: &'a Context, limited: bool) -> Scan<'a> {
         let small = limited && part.is_row_wise(&part.set);
         let stored = part.stored_set(cx);
@@ -72,8 +72,8 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Tests the rows that have not changed against `set` only. The caller tests the rest of the predicate,
-    /// so the result may be larger than the part's set.
+    /// Starts a scan that tests unchanged rows only against `set`. The result may therefore be larger than the part's set,
+    /// and the caller must test the rest of the predicate.
     pub(super) fn of_set(part: &'a Part, cx: &'a Context, set: &'a SetExpr) -> Scan<'a> {
         Scan {
             part,
@@ -86,7 +86,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// The next piece with rows in it, in ascending surrogates.
+    /// Returns the next non-empty chunk, in ascending row id order, or `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<ScanChunk>> {
         while self.from < 1 << 32 {
             let piece = match self.stored {
@@ -181,7 +181,8 @@ impl<'a> Scan<'a> {
 }
 
 impl Part {
-    /// Rows of U in a block whose visible version satisfies the whole predicate.
+    /// Returns the rows of `changed` whose visible version satisfies the whole predicate. `changed` has rows of one block
+    /// that changed since the snapshot (the set U).
     pub(super) async fn visible(
         &self,
         cx: &Context,

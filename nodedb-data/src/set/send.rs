@@ -27,7 +27,7 @@ pub(super) struct Sender<'a> {
     units: u32,
     /// Rows still to be sent at the most.
     left: u64,
-    /// Rows read to be sent.
+    /// The number of rows that were read in order to be sent.
     pub(super) fetched: u64,
 }
 
@@ -70,12 +70,12 @@ impl<'a> Sender<'a> {
         self.left == 0
     }
 
-    /// Rows still wanted; `None` when all are.
+    /// The number of rows that are still wanted, or `None` if there is no limit.
     pub(super) fn limit(&self) -> Option<u64> {
         (self.left < u64::MAX).then_some(self.left)
     }
 
-    /// Sends rows in any order, as long as more are wanted. They ascend and are visible.
+    /// Sends the rows `ids` in any order, until the limit is reached. The ids must ascend, and the rows must be visible.
     pub(super) async fn rows(&mut self, part: &Part, ids: &[u32]) -> Result<()> {
         let mut left = &ids[..ids
             .len()
@@ -102,7 +102,7 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// Sends one row with its score. The row is visible, as it was found so.
+    /// Sends one row with its score. The query must already have found the row to be visible.
     pub(super) async fn row(&mut self, part: &Part, id: u32, score: Option<f64>) -> Result<()> {
         if self.left == 0 {
             return Ok(());
@@ -154,7 +154,7 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// Sends what is held.
+    /// Sends the buffered rows, if there are any.
     pub(super) async fn flush(&mut self) -> Result<()> {
         if self.batcher.rows() > 0 {
             let batch = self.batcher.finish(self.cx).await?;
@@ -164,7 +164,7 @@ impl<'a> Sender<'a> {
     }
 }
 
-/// Bytes held for a statement; given back when it goes.
+/// Bytes of memory charged to a statement's account. They are released when this value is dropped.
 pub(super) struct MemoryCharge<'a> {
     cx: &'a Context,
     bytes: usize,
@@ -175,7 +175,8 @@ impl<'a> MemoryCharge<'a> {
         MemoryCharge { cx, bytes: 0 }
     }
 
-    /// Charges or gives back the difference; fails with 53200.
+    /// Sets the charge to `bytes`, by charging or releasing the difference. Fails with 53200 if the statement is out of
+    /// memory.
     pub(super) fn set(&mut self, bytes: usize) -> Result<()> {
         let account = &self.cx.statement().account;
         match bytes.checked_sub(self.bytes) {

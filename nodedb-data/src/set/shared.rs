@@ -24,7 +24,8 @@ impl Part {
         (stored.snapshot == cx.snapshot()).then_some(&stored.rows)
     }
 
-    /// Keeps the whole set for later queries. Without memory for it, they evaluate it again.
+    /// Caches the complete row set for later queries of the statement. If there is no memory for it, they evaluate it
+    /// again.
     pub(super) fn store_set(&self, cx: &Context, rows: RowSet) {
         let mut memory = Charge::new(cx.statement().account.clone());
         if let Some(shared) = &self.hints.shared

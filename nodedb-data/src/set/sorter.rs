@@ -30,7 +30,7 @@ enum SortBuffer<T> {
 }
 
 impl<T: Ord> Sorter<T> {
-    /// `limit`: how many of the smallest are needed.
+    /// Creates a sorter. If `limit` is given, only that many of the smallest items are needed.
     pub(super) fn new(limit: Option<u64>) -> Sorter<T> {
         let keep = match limit.map(usize::try_from) {
             Some(Ok(limit)) if limit <= RUN => SortBuffer::Best {
@@ -45,8 +45,8 @@ impl<T: Ord> Sorter<T> {
         Sorter { keep }
     }
 
-    /// False when an item that compares to the worst one as `compare` says would be dropped at
-    /// once. It spares making the item.
+    /// Whether a new item would be kept. `compare` compares that item with the worst item kept so far. This lets the caller
+    /// avoid building an item that would be dropped at once.
     pub(super) fn wants(&self, compare: impl Fn(&T) -> std::cmp::Ordering) -> bool {
         match &self.keep {
             SortBuffer::Best { limit, heap } if heap.len() >= *limit => {
@@ -56,7 +56,7 @@ impl<T: Ord> Sorter<T> {
         }
     }
 
-    /// Gives the units it took, and an item that is no longer needed.
+    /// Adds an item. Returns the cost in work units, and the item that fell out of the limit, if any.
     pub(super) fn push(&mut self, item: T) -> (u32, Option<T>) {
         match &mut self.keep {
             SortBuffer::Best { limit, heap } => {
@@ -81,7 +81,7 @@ impl<T: Ord> Sorter<T> {
         }
     }
 
-    /// Units that [`Sorter::finish`] takes.
+    /// The cost of [`Sorter::finish`], in work units.
     pub(super) fn finish_units(&self) -> u32 {
         let items = match &self.keep {
             SortBuffer::Best { heap, .. } => heap.len(),

@@ -19,7 +19,7 @@ use crate::row_set::RowSet;
 use crate::rows::{Rows, Version};
 use crate::store::buffer_pool::PendingRead;
 
-/// The part of this core's shards.
+/// Returns the text statistics of this core's shards for a BM25 ranking, as the statement sees the rows.
 pub async fn statistics(
     index: IndexId,
     rank: &IndexRank,

@@ -31,7 +31,8 @@ const STRETCH_MAX: usize = 1024;
 const GIVE_UP_MIN: u64 = 256;
 const GIVE_UP_PART: u64 = 4;
 
-/// The first `limit` rows of all parts, or `None` where that is better found by sorting.
+/// Finds the first `limit` rows of all parts by scanning an index in order. Returns `None` if sorting the matching rows is
+/// the better plan.
 pub(super) async fn best<'a>(
     cx: &'a Context,
     parts: &[Part],

@@ -23,7 +23,7 @@ use crate::store::buffer_pool::PageMiss;
 use crate::store::history::{Entry, Tombstone};
 use crate::store::row_log::{Location, Version};
 
-/// What the effects of one commit share.
+/// The metadata that all row effects of one commit share: the timestamp, the actor and the schema version.
 #[derive(Clone, Copy, Debug)]
 pub struct Commit {
     pub commit_ts: CommitTs,
@@ -40,17 +40,18 @@ const INDEX_BYTES_PER_UNIT: usize = 8;
 /// Giving a page's memory back costs as much as releasing so many rows.
 const ROWS_PER_PAGE: usize = 16;
 
-/// Units for applying so many rows one by one, with so many bytes together, without indexes.
+/// The cost in work units of applying `rows` rows with `bytes` bytes in total, one by one. It does not include index
+/// maintenance.
 pub fn units_of(rows: usize, bytes: usize) -> u32 {
     rows as u32 * ROW_UNITS + (bytes / COPY_BYTES_PER_UNIT) as u32
 }
 
-/// What a piece of releasing has come to.
+/// The result of one step of releasing row versions.
 #[derive(Clone, Copy, Debug)]
 pub struct Released {
-    /// What it cost, in versions released.
+    /// The cost of the step, measured in released row versions.
     pub versions: usize,
-    /// There may be more.
+    /// Whether more may be left to release.
     pub more: bool,
 }
 
@@ -75,8 +76,7 @@ impl RowChange<'_> {
 }
 
 impl Table {
-    /// Applies one effect as a whole, or nothing of it after a page miss. Returns the units of work
-    /// that it took.
+    /// Applies one row effect atomically, and returns the cost in work units. After a page miss nothing has been applied.
     pub fn try_apply(&self, effect: &RowEffect, commit: Commit) -> Result<Result<u32>, PageMiss> {
         let _whole = Critical;
         let stamped = match self.stamped(effect, commit.commit_ts) {
@@ -173,8 +173,8 @@ impl Table {
         Ok(())
     }
 
-    /// Whether an effect read from the log follows from the rows as they are: what
-    /// [`Table::try_apply`] asserts of effects that this run has checked itself.
+    /// Checks that an effect read from the WAL is consistent with the current rows, and fails with XX001 if not.
+    /// [`Table::try_apply`] only asserts this, for effects that the running server has already checked.
     pub async fn check_replayed(&self, effect: &RowEffect) -> Result<()> {
         let known = self.paged(|t| t.surrogate_of(&effect.key)).await?;
         let right = match effect.op {
@@ -306,8 +306,8 @@ impl Table {
         }
     }
 
-    /// Releases versions that no reader at or above `oldest` reaches, at most `max` of them.
-    /// `forced` gives up history that somebody may still read: those readers then fail with 72000.
+    /// Releases up to `max` row versions that no snapshot at or above `oldest` can see. If `forced` is given, history up to
+    /// that timestamp is released even if it is in use, and its readers then fail with 72000.
     pub fn trim(&self, oldest: CommitTs, forced: Option<CommitTs>, max: usize) -> Released {
         let bound = forced.map_or(oldest, |f| f.max(oldest));
         let mut changes = self.changes.borrow_mut();
@@ -363,7 +363,7 @@ impl Table {
         self.history.borrow().oldest().is_some()
     }
 
-    /// Memory that is kept for old snapshots: their versions, and what has changed since.
+    /// The bytes of memory kept for old snapshots: old row versions and the record of changed rows.
     pub fn history_bytes(&self) -> usize {
         self.history.borrow().memory() + self.changes.borrow().heap_bytes()
     }
@@ -373,9 +373,8 @@ impl Table {
         self.history.borrow().end_of(count)
     }
 
-    /// Releases the rows of a dropped table that nobody reads any more, then the pages of its
-    /// keys, what costs as much as `max` rows at a time. The root of the keys stays: a checkpoint
-    /// may still name it.
+    /// Frees a dropped table that has no readers left: first its rows, then the pages of its key index. One call costs
+    /// about as much as `max` rows. The root of the key index stays, because a checkpoint may still refer to it.
     pub fn free(&self, max: usize) -> Released {
         assert!(self.is_dropped(), "only a dropped table is freed");
         let trimmed = self.trim(CommitTs(u64::MAX), None, max);

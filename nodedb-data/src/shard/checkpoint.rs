@@ -43,7 +43,7 @@ const PART_BYTES: usize = 256 << 10;
 const FREED_AT_A_TIME: usize = 128;
 const FREE_UNITS: u32 = 2;
 
-/// What is on disk of a shard.
+/// The on-disk state of a shard: its file and its last checkpoint.
 #[derive(Default)]
 pub struct Store {
     file: RefCell<Option<Rc<StoreFile>>>,
@@ -79,17 +79,17 @@ impl Drop for WriteGuard<'_> {
 
 type Parts = HashMap<IndexId, HashMap<u64, Rc<Vec<OwnedExtent>>>>;
 
-/// Which checkpoint is to be made.
+/// The metadata of a checkpoint that is about to be written: the database, the commit clock and the WAL position.
 #[derive(Clone, Copy, Debug)]
 pub struct CheckpointInfo {
     pub database: u64,
     pub clock: CommitTs,
     pub chain: ChainId,
-    /// Where a start has to read the chain from.
+    /// The position in the WAL chain at which recovery must start to read.
     pub from: Position,
 }
 
-/// A shard as it was between two commits.
+/// The state of a shard, captured between two commits for a checkpoint.
 pub struct ShardSnapshot {
     lsn: Lsn,
     open: Vec<TxnId>,
@@ -153,7 +153,7 @@ impl Table {
 }
 
 impl Shard {
-    /// The shard as it is now: no commit may be half applied.
+    /// Captures the current state of the shard for a checkpoint. No commit may be half applied.
     pub fn snapshot(&self, mark: CheckpointInfo, open: Vec<TxnId>) -> ShardSnapshot {
         assert!(
             self.applied_lsn.get() <= self.durable_lsn.get(),
@@ -175,18 +175,18 @@ impl Shard {
         }
     }
 
-    /// The number of the last checkpoint, and from where a start replays the log over it.
+    /// Returns the sequence number of the last checkpoint, and the WAL position at which recovery from it starts.
     pub fn last_checkpoint(&self) -> (u64, Option<(ChainId, Position)>) {
         (self.store.sequence.get(), self.store.replay_from.get())
     }
 
-    /// Pages and other bytes of the shard's file, and how many of them are free.
+    /// Returns the size of the shard's file in bytes, and how many of these bytes are free.
     pub fn store_bytes(&self) -> (u64, u64) {
         let file = self.store.file.borrow();
         file.as_ref().map_or((0, 0), |f| f.bytes())
     }
 
-    /// Bytes of its file that the next checkpoint frees.
+    /// The bytes of the shard's file that the next checkpoint frees.
     pub fn pending_free_bytes(&self) -> u64 {
         let file = self.store.file.borrow();
         file.as_ref().map_or(0, |file| file.pending_free_bytes())
@@ -202,15 +202,15 @@ impl Shard {
         Ok(file)
     }
 
-    /// Empties an index, so that the start builds it from the rows.
+    /// Empties an index, so that startup rebuilds it from the rows.
     pub fn reset_index(&self, table: &Table, id: IndexId) {
         self.store.parts.borrow_mut().remove(&id);
         table.reset_index(id);
     }
 
-    /// Writes dirty pages of rows, keys and indexes to free blocks, so that they can be evicted. No
-    /// root names them before the next checkpoint, so a commit may be half applied. Fails as a
-    /// checkpoint does.
+    /// Writes dirty pages of rows, keys and indexes to free blocks, so that they can be evicted. No root refers to them
+    /// before the next checkpoint, so this may run while a commit is half applied. It fails with the same errors as a
+    /// checkpoint.
     pub async fn write_out(&self, io: &Rc<IoHandle>, dir: &Path, budget: &Budget) -> Result<()> {
         let _writing = self.store.begin_writing().await;
         let file = self.store_file(io, dir).await?;
@@ -486,8 +486,8 @@ async fn write_part(
     }
 }
 
-/// The root that counts in a shard's file; `None` when no checkpoint of it ended. Fails with 55N01
-/// when another release has written it.
+/// Reads the newest valid root of a shard's file. Returns `None` if no checkpoint was ever completed. Fails with 55N01 if
+/// an incompatible release wrote the file.
 pub async fn read_root(file: &StoreFile, database: u64) -> Result<Option<Root>> {
     let roots = file.read_roots().await?;
     let newest = Root::newest(&roots, database, file.shard);
@@ -508,17 +508,17 @@ pub async fn read_root(file: &StoreFile, database: u64) -> Result<Option<Root>> 
     Ok(newest)
 }
 
-/// The manifest of a root.
+/// Reads and decodes the manifest that a root refers to.
 pub async fn read_manifest(reader: &mut ExtentReader<'_>, root: &Root) -> Result<Manifest> {
     let bytes = reader.get_all(&root.manifest).await?;
     let manifest = Manifest::decode(&bytes);
     manifest.map_err(|failure| damaged(root.shard, failure.message()))
 }
 
-/// What a shard's checkpoint holds beside its tables.
+/// The results of loading a shard's checkpoint, other than the live tables.
 pub struct LoadedShard {
     pub manifest: Manifest,
-    /// Indexes that were loaded from their snapshots.
+    /// The number of indexes that were loaded from their snapshots.
     pub index_snapshots: u64,
     /// Tables whose rows are still to be freed.
     pub dropped: Vec<Rc<Table>>,

@@ -27,7 +27,8 @@ use crate::store::row_log::{Location, Version};
 
 /// An id range with fewer rows in the log than this part of its ids is left alone.
 const ROWS_MIN_PART: u64 = 16;
-/// The same while rows of the table change all the time.
+/// While a table changes constantly, an id range is not converted to columns until the row log has at least one row for
+/// every this many ids of the range.
 const BUSY_ROWS_MIN_PART: u64 = 4;
 
 /// Values that are copied in one step, unless one row has more (P2).
@@ -36,19 +37,19 @@ const COPIED_CELLS_MAX: usize = 1024;
 const ADMITTED_MAX: usize = 1024;
 const SEARCHES_MAX: usize = 32;
 
-/// What is to be done with an id range.
+/// The columnar conversion that is due for an id range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RangeAction {
     Nothing,
-    /// New rows lie behind those of its row groups: they become a row group.
+    /// Convert the new rows that follow the range's existing row groups into one more row group.
     Tail,
-    /// All rows become new row groups.
+    /// Rewrite all rows of the range into new row groups.
     All,
-    /// The rows that are left go back to the row log.
+    /// Move the range's remaining columnar rows back to the row log.
     ToRowLog,
 }
 
-/// A row that was copied.
+/// A row that a conversion has copied into a new row group, with the location that it was copied from.
 #[derive(Clone, Copy, Debug)]
 pub struct CopiedRow {
     surrogate: Surrogate,
@@ -58,7 +59,7 @@ pub struct CopiedRow {
     key: Option<i64>,
 }
 
-/// Rows that are copied into a row group.
+/// The state of a conversion that copies rows of one id range into a new row group.
 pub struct Conversion {
     id_range: u32,
     /// The first ordinal, the next one, and the end.
@@ -73,13 +74,13 @@ pub struct Conversion {
     pub is_held_back: bool,
 }
 
-/// What a step of copying has come to.
+/// The result of one step of copying rows into a row group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CopyProgress {
-    /// Values and bytes of the rows that were copied.
+    /// The number of values that the step copied.
     pub cells: usize,
     pub bytes: usize,
-    /// The row group is full, or there are no more rows.
+    /// Whether this was the last step, because the row group is full or no rows are left.
     pub is_last: bool,
 }
 
@@ -88,17 +89,17 @@ impl Conversion {
         &self.rows
     }
 
-    /// The ordinal that it began with.
+    /// The row ordinal at which the conversion began.
     pub fn first(&self) -> u64 {
         self.first
     }
 
-    /// The ordinal to go on with.
+    /// The row ordinal at which the conversion continues.
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// The row group, to be encoded; `None` without rows.
+    /// Takes the copied rows and returns an encoder for their row group. Returns `None` if no rows were copied.
     pub fn encode(&mut self) -> Option<Encoder> {
         let empty = RowGroupBuilder::new(&self.collection, 0, 0);
         let builder = std::mem::replace(&mut self.builder, empty);
@@ -111,19 +112,19 @@ impl Table {
         self.columns.is_some()
     }
 
-    /// Rows whose newest version is in a row group.
+    /// The number of rows whose newest version is in a row group.
     #[cfg(test)]
     pub fn columnar_row_count(&self) -> u64 {
         self.columns.as_ref().map_or(0, |c| c.borrow().newest())
     }
 
-    /// Id ranges in which something may be due, and the number of changes so far.
+    /// Returns the id ranges for which a columnar conversion may be due, and the number of row changes so far.
     pub fn touched_id_ranges(&self) -> (Vec<u32>, u64) {
         let columns = self.columns.as_ref().map(|columns| columns.borrow());
         columns.map_or_else(Default::default, |c| (c.touched(), c.changes()))
     }
 
-    /// Whether a row has a version above the snapshot.
+    /// Whether any row of the table has changed after `snapshot`.
     pub fn has_changed_since(&self, snapshot: CommitTs) -> bool {
         self.changes.borrow().next_block(snapshot, 0).is_some()
     }
@@ -133,14 +134,16 @@ impl Table {
         u64::from(id_range) * self.ids.borrow().share.ids_per_range()
     }
 
-    /// Whether the id range is to be looked at again before a row of it changes.
+    /// Marks an id range as one that must be checked for columnar conversion, or clears the mark. A change to one of its
+    /// rows sets the mark again.
     pub fn set_touched(&self, id_range: u32, is_touched: bool) {
         if let Some(columns) = &self.columns {
             columns.borrow_mut().set_touched(id_range, is_touched);
         }
     }
 
-    /// What is due in an id range. `is_quiet`: no row of the table has changed for a while.
+    /// Decides which columnar conversion is due for an id range. `is_quiet` says that no row of the table has changed for a
+    /// while.
     pub fn due(&self, id_range: u32, is_quiet: bool) -> RangeAction {
         let Some(columns) = &self.columns else {
             return RangeAction::Nothing;
@@ -187,7 +190,8 @@ impl Table {
         named.is_some_and(|id| id <= last.get())
     }
 
-    /// Begins to copy rows of an id range: all from an ordinal on, or those behind its row groups.
+    /// Starts to convert rows of an id range into a row group. It covers all rows from the ordinal `from` on, or, if that
+    /// is `None`, the rows after the existing row groups.
     pub fn begin_conversion(
         &self,
         id_range: u32,
@@ -219,9 +223,9 @@ impl Table {
         }
     }
 
-    /// Copies some rows from the next ordinal on, if every snapshot from `oldest` on sees their
-    /// newest versions. Fails when a row cannot be converted or the table has changed; the
-    /// conversion is then void.
+    /// Copies the next few rows into the conversion's row group. A row is copied only if every snapshot from `oldest` on
+    /// sees its newest version. Fails if a row cannot be converted or the table's definition has changed. The conversion
+    /// must then be discarded.
     pub fn copy_some(
         &self,
         conversion: &mut Conversion,
@@ -327,12 +331,12 @@ impl Table {
         })
     }
 
-    /// Whether the rows that were copied still have the table's columns.
+    /// Whether a conversion is still valid: the table was neither dropped nor altered since the conversion began.
     pub fn is_convertible(&self, conversion: &Conversion) -> bool {
         !self.is_dropped() && Arc::ptr_eq(&conversion.collection, &self.collection.borrow())
     }
 
-    /// Puts a row group, whose rows are to be admitted. Gives its number.
+    /// Adds an encoded row group to the table and returns its number. Its rows are not live in it until they are admitted.
     pub fn put_row_group(&self, conversion: &Conversion, encoded: Encoder) -> u32 {
         assert!(
             self.is_convertible(conversion),
@@ -342,9 +346,8 @@ impl Table {
         columns.borrow_mut().put(conversion.id_range, encoded)
     }
 
-    /// Switches the first of some rows to the row group, unless they have changed since they were
-    /// copied. Returns how many it has handled; `None` when the row group is gone because all its
-    /// rows are.
+    /// Makes a new row group the home of a prefix of `rows`, except for rows that changed since they were copied. Returns
+    /// how many rows it has handled. Returns `None` if the row group was dropped because none of its rows is left.
     pub fn admit_some(
         &self,
         conversion: &Conversion,
@@ -431,8 +434,8 @@ impl Table {
         rows
     }
 
-    /// Brings a row back to the log, unless it is there or does not fit. In a row group a row can have grown by the columns
-    /// that were added after it was written.
+    /// Moves a columnar row back to the row log. Does nothing if the row is already there or does not fit. It may not fit
+    /// because columns that were added later have made it larger.
     pub fn move_to_row_log(&self, surrogate: Surrogate) -> Result<(), PageMiss> {
         if self.newest_location(surrogate) != Location::COLUMNS {
             return Ok(());

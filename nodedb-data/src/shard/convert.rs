@@ -15,8 +15,8 @@ use super::manifest::Root;
 use crate::io::IoHandle;
 use crate::store::file::{StoreFile, open_dir};
 
-/// Converts the files of a data directory that nobody has open; those of this version stay as they
-/// are. Fails with 55N01 when one has a version that cannot be converted.
+/// Upgrades the shard files of a data directory that is not in use to the current format version. Files of the current
+/// version stay unchanged. Fails with 55N01 if a file's version cannot be converted.
 pub async fn convert(io: &Rc<IoHandle>, data_dir: &Path, shards: u16, database: u64) -> Result<()> {
     let dir = open_dir(io, data_dir).await?;
     for shard in (0..shards).map(ShardId) {

@@ -41,7 +41,7 @@ use crate::fields::{Fields, malformed};
 use crate::store::row_log::pieces::PIECE_BYTES;
 
 const HAS_BEFORE: u8 = 0x10;
-/// Bytes of an effect beside key and images, at the most.
+/// The maximum encoded size of a row effect in bytes, without its key and row images.
 pub const EFFECT_OVERHEAD: usize = 23;
 
 /// One row's change.
@@ -49,17 +49,17 @@ pub const EFFECT_OVERHEAD: usize = 23;
 pub struct RowEffect {
     pub op: EventOp,
     pub surrogate: Surrogate,
-    /// None: this commit gives birth to the row.
+    /// The commit timestamp of the row's insert. `None` if this commit inserts the row.
     pub birth: Option<CommitTs>,
     pub key: Arc<[u8]>,
     /// The new row; empty when it is deleted.
     pub after: Arc<[u8]>,
-    /// The old row, where it is logged.
+    /// The old row (the before image), if it is logged.
     pub before: Option<Arc<[u8]>>,
 }
 
 impl RowEffect {
-    /// Whether one of its images is a stub.
+    /// Whether the before or after image is a stub, which means that it has out-of-line values.
     pub fn is_large(&self) -> bool {
         is_stub(&self.after) || self.before.as_deref().is_some_and(is_stub)
     }
@@ -84,7 +84,7 @@ impl RowEffect {
     }
 }
 
-/// A part of the out-of-line values of an image.
+/// One piece of the out-of-line values of a before or after image, as the WAL stores it.
 pub struct Piece<'a> {
     pub is_before: bool,
     /// Bytes of all pieces of the image.
@@ -106,7 +106,7 @@ impl<'a> Piece<'a> {
         out.extend_from_slice(self.bytes);
     }
 
-    /// Reads the rest of a Prepare record. `None` if it has effects.
+    /// Reads a piece from the rest of a Prepare record. Returns `None` if the record holds row effects instead.
     pub fn read(mut fields: Fields<'a>) -> Result<Option<Piece<'a>>> {
         if fields.u32()? != 0 || fields.end().is_ok() {
             return Ok(None);
@@ -131,12 +131,12 @@ impl<'a> Piece<'a> {
     }
 }
 
-/// Begins a payload of so many effects.
+/// Appends the number of effects, which is the first field of a payload.
 pub fn encode_count(effects: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&(effects as u32).to_le_bytes());
 }
 
-/// An effect whose bytes stand elsewhere.
+/// A row effect that borrows its key and row images.
 #[derive(Clone, Copy)]
 pub struct EffectRef<'a> {
     pub op: EventOp,
@@ -159,7 +159,7 @@ impl EffectRef<'_> {
         }
     }
 
-    /// Appends it to a payload.
+    /// Encodes the effect and appends it to a WAL payload.
     #[inline(always)]
     pub fn encode(self, out: &mut Vec<u8>) {
         debug_assert!(
@@ -194,7 +194,7 @@ pub fn encode(effect: &RowEffect, out: &mut Vec<u8>) {
     effect.borrowed().encode(out);
 }
 
-/// The effect that makes a new row.
+/// Creates the effect that inserts a new row.
 pub fn insert<'a>(surrogate: Surrogate, key: &'a [u8], row: &'a [u8]) -> EffectRef<'a> {
     EffectRef {
         op: EventOp::Insert,
@@ -206,13 +206,13 @@ pub fn insert<'a>(surrogate: Surrogate, key: &'a [u8], row: &'a [u8]) -> EffectR
     }
 }
 
-/// Reads effects back.
+/// Decodes a count and that many row effects from a WAL payload.
 pub fn decode(fields: &mut Fields<'_>) -> Result<Vec<RowEffect>> {
     let count = fields.u32()?;
     (0..count).map(|_| Ok(read(fields)?.copied())).collect()
 }
 
-/// Reads one effect; their number stands before the first.
+/// Decodes one row effect. The caller must already have read the count that precedes the first effect.
 pub fn read<'a>(fields: &mut Fields<'a>) -> Result<EffectRef<'a>> {
     let kind = fields.u8()?;
     let op = match kind & !HAS_BEFORE {

@@ -18,7 +18,7 @@ use super::effect::RowEffect;
 use super::table::Table;
 use crate::store::buffer_pool::PageMiss;
 
-/// Rows that are prefetched together. A processor waits for about so many cache lines at once.
+/// The maximum number of rows that are prefetched together. A processor can load about this many cache lines at once.
 pub const PREFETCHED_MAX: usize = 12;
 /// Bytes of an effect's row that are prefetched. The processor goes on by itself from there.
 const ROW_BYTES_MAX: usize = 256;
@@ -30,7 +30,7 @@ type Bucket = [Cell<u64>; 4];
 
 const ID: u64 = u32::MAX as u64;
 
-/// See the module. It takes no memory until a key is found.
+/// A core's cache from hot keys to row ids. It allocates no memory until the first key is found.
 #[derive(Default)]
 pub struct KeyHints(OnceCell<Box<[Bucket]>>);
 
@@ -61,7 +61,7 @@ impl KeyHints {
         }
     }
 
-    /// As [`Table::surrogate_of`].
+    /// Looks up the row id of a key like [`Table::surrogate_of`], but tries the cache first.
     pub fn surrogate_of(&self, table: &Table, key: &[u8]) -> Result<Option<Surrogate>, PageMiss> {
         let hash = hash_of(table, key);
         if let Some(id) = self.get(hash).filter(|id| table.has_key_at(*id, key)) {
@@ -104,7 +104,7 @@ impl Table {
             .is_ok_and(|held| held.version().key == key)
     }
 
-    /// Prefetches what applying some effects reads.
+    /// Prefetches the memory that applying these effects will read into the CPU cache.
     pub fn prefetch_effects(&self, effects: &[RowEffect]) {
         if effects.len() < 2 {
             return;

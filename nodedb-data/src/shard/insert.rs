@@ -17,10 +17,10 @@ use crate::store::buffer_pool::PageMiss;
 use crate::store::ids::IdRun;
 use crate::store::row_log::{Location, Version};
 
-/// Rows of a run at the most, and bytes from which on it takes no more rows (P2).
+/// The maximum number of rows in one run of bulk inserts (P2). A run also takes no more rows once it has `RUN_BYTES` bytes.
 pub const RUN_ROWS_MAX: u32 = 128;
 const RUN_BYTES: usize = 32 << 10;
-/// The same for searches in the key index. Keys that do not ascend need one each.
+/// The maximum number of key index searches for one run of bulk inserts (P2). Keys that do not ascend need one search each.
 const SEARCHES_MAX: u32 = 24;
 /// Units for a run and for a search, beside one for each row; and bytes that cost another.
 const RUN_UNITS: u32 = 10;
@@ -34,7 +34,7 @@ pub struct Inserts {
     ids: Vec<IdRun>,
 }
 
-/// Rows of [`Inserts`] with neighbouring ids.
+/// A run of rows from [`Inserts`] that have consecutive ids.
 #[derive(Clone, Copy)]
 pub struct Run<'a> {
     rows: &'a RowList,
@@ -44,7 +44,7 @@ pub struct Run<'a> {
 }
 
 impl Inserts {
-    /// `ids`: one for each row, in runs of at most [`RUN_ROWS_MAX`].
+    /// Pairs new rows with their ids. `ids` has one id for each row, in runs of at most [`RUN_ROWS_MAX`].
     pub fn new(rows: RowList, ids: Vec<IdRun>) -> Inserts {
         let count: usize = ids.iter().map(|ids| ids.len()).sum();
         assert_eq!(count, rows.len(), "each row has an id");
@@ -59,7 +59,7 @@ impl Inserts {
         self.rows.len()
     }
 
-    /// Bytes of keys and contents.
+    /// The total size of the keys and rows, in bytes.
     pub fn bytes(&self) -> usize {
         self.rows.bytes()
     }
@@ -107,12 +107,12 @@ impl<'a> Run<'a> {
     }
 }
 
-/// The rows of a run that were applied.
+/// The result of applying the first rows of a run: their number, their size and the cost.
 pub struct Inserted {
     pub rows: usize,
-    /// Of their contents.
+    /// The total size of the inserted rows' contents, in bytes.
     pub bytes: usize,
-    /// Of work that it took.
+    /// The cost of the insert, in work units.
     pub units: u32,
 }
 

@@ -40,17 +40,18 @@ use crate::row_set::RowSet;
 /// The phase of a statement or transaction that holds write intents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
-    /// Checks go on; nothing is logged.
+    /// The owner is still running its checks. Nothing is logged yet.
     Planning,
-    /// The change is in the log's open group at this timestamp, and will be applied.
+    /// The change is in the WAL's open commit group with this commit timestamp, and will be applied.
     Logged(CommitTs),
-    /// A transaction's rows are logged or about to be; `None` until it has voted.
+    /// The transaction's rows are logged or about to be, in phase one of two-phase commit. The timestamp is `None` until it
+    /// has voted.
     Prepared(Option<CommitTs>),
-    /// The transaction's commit is known and will be applied.
+    /// The transaction is known to commit at this timestamp, and its changes will be applied.
     Decided(CommitTs),
-    /// The rows are as the owner left them, until somebody changes them again.
+    /// The owner's changes have been applied to the table.
     Applied,
-    /// Nothing of the owner takes effect.
+    /// The owner was aborted, and none of its changes take effect.
     Aborted,
 }
 
@@ -59,7 +60,7 @@ pub enum Phase {
 pub struct IntentOwner {
     phase: Cell<Phase>,
     txn: Option<TxnId>,
-    /// Notified when it releases a write intent or ends.
+    /// Notified when the owner releases a write intent or ends.
     pub released: Signal,
 }
 
@@ -87,7 +88,7 @@ impl IntentOwner {
         self.txn
     }
 
-    /// Whether a reader at `snapshot` has to wait for the end of this.
+    /// Whether a reader at `snapshot` must wait until this owner has finished.
     pub fn delays(&self, snapshot: CommitTs) -> bool {
         match self.phase() {
             Phase::Planning | Phase::Prepared(None) | Phase::Applied | Phase::Aborted => false,
@@ -103,8 +104,8 @@ impl IntentOwner {
         }
     }
 
-    /// Nothing of the owner has or will have a timestamp below this; `None` once it is over, or
-    /// while it has no bound because it neither took a timestamp nor voted.
+    /// A lower bound of the owner's commit timestamp. Returns `None` if the owner has finished, or if it has neither taken
+    /// a timestamp nor voted yet.
     pub fn lower_bound(&self) -> Option<CommitTs> {
         match self.phase() {
             Phase::Logged(ts) | Phase::Decided(ts) | Phase::Prepared(Some(ts)) => Some(ts),
@@ -121,23 +122,24 @@ impl IntentOwner {
     }
 }
 
-/// Owners whose rows a writer's decision depends on although they are not applied yet.
+/// The owners of the not yet applied writes on which a writer has based its own changes.
 #[derive(Default, Debug)]
 pub struct Dependencies(Vec<Rc<IntentOwner>>);
 
-/// What has become of [`Dependencies`].
+/// The combined state of the owners in a writer's [`Dependencies`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DependencyState {
-    /// All of them are applied.
+    /// All writes that the writer depends on are applied.
     Applied,
-    /// Records that are appended now follow theirs in the log.
+    /// All writes that the writer depends on are logged, so records appended now follow them in the WAL.
     Logged,
-    /// One of them was aborted, or its outcome has to be logged again: the decision is void.
+    /// A write that the writer depends on was aborted, or its outcome must be logged again. The writer's decision is no
+    /// longer valid.
     Lost,
 }
 
 impl Dependencies {
-    /// Adds the owner that a row was found with.
+    /// Adds a dependency on the owner whose pending version of a row the writer has read. `None` adds nothing.
     pub fn add(&mut self, owner: Option<Rc<IntentOwner>>) {
         let Some(owner) = owner else { return };
         if !self.0.last().is_some_and(|last| Rc::ptr_eq(last, &owner)) {
@@ -160,7 +162,7 @@ impl Dependencies {
     }
 }
 
-/// A row as the next writer finds it.
+/// The newest version of a row, on which the next write builds.
 #[derive(Clone, Debug)]
 pub struct NewestVersion {
     pub surrogate: Surrogate,
@@ -170,16 +172,17 @@ pub struct NewestVersion {
     pub row: Arc<[u8]>,
 }
 
-/// The row that a write intent will leave: its identity and its new content.
+/// The pending version in a write intent: the row's identity and its new content.
 #[derive(Clone, Debug)]
 pub struct IntentRow {
-    /// None while no surrogate has been given to a new row.
+    /// The row id. It is `None` while a new row has not been assigned one.
     pub surrogate: Option<Surrogate>,
-    /// None: the owner's commit is the row's birth.
+    /// The commit timestamp of the row's insert. `None` if the intent's owner inserts the row.
     pub birth: Option<CommitTs>,
-    /// None: the row is deleted (or is not made after all).
+    /// The new content of the row. `None` if the row is deleted, or ends up not being inserted.
     pub row: Option<Arc<[u8]>>,
-    /// It is held without being written, so that nobody else may lock it in any way.
+    /// Whether the row is locked exclusively even without being written, so that no other transaction may take any lock on
+    /// it.
     pub is_whole: bool,
 }
 
@@ -214,19 +217,19 @@ struct WriteIntent {
     after: IntentRow,
 }
 
-/// What a writer finds at a key.
+/// The state of a key as a writer finds it, taking write intents into account.
 pub enum KeyState {
-    /// No intent: the applied state decides.
+    /// The key has no write intent, so the applied state decides.
     Applied,
-    /// An open intent of another owner.
+    /// Another owner has an open write intent on the key.
     Locked,
-    /// The row after the last intent.
+    /// The writer may proceed. This is the row as the last write intent leaves it.
     Row(WritableRow),
     /// The writer's own intent.
     Own(IntentRow),
 }
 
-/// What intents add to the applied state of a key, for a reader at a snapshot.
+/// The effect that unapplied write intents on a key have for a reader at a snapshot.
 pub enum PendingWrite {
     Nothing,
     /// The row after the last commit that the snapshot sees. That commit may not be durable yet.
@@ -240,7 +243,7 @@ pub enum PendingWrite {
 pub struct WritableRow {
     /// `None`: there is no row.
     pub newest: Option<NewestVersion>,
-    /// The owner that wrote this version, while it is not applied.
+    /// The intent owner that wrote this version, as long as the version is not applied.
     pub owner: Option<Rc<IntentOwner>>,
 }
 
@@ -257,17 +260,17 @@ pub struct WriteIntents {
     new_ids: RowSet,
     /// Rows that several transactions may hold.
     shared: SplitMap<Arc<[u8]>, Vec<Holder>>,
-    /// Keys of rows that are being loaded.
+    /// The compact write intents of the bulk loads into the table.
     pub loads: Loads,
 }
 
 impl WriteIntents {
-    /// Whether a write intent gives the id to a new row.
+    /// Whether a write intent has reserved this id for a new row.
     pub fn names(&self, id: Surrogate) -> bool {
         self.new_ids.contains(id.get()) || self.loads.names(id)
     }
 
-    /// The first id above this one that a write intent gives to a new row.
+    /// Returns the first id above `after` that a write intent has reserved for a new row.
     pub fn next_named(&self, after: Surrogate) -> Option<u32> {
         let after = Some(after.get());
         let own = self.new_ids.next_after(after);
@@ -279,7 +282,7 @@ impl WriteIntents {
         self.new_ids.len() + self.loads.new_ids()
     }
 
-    /// What `writer` finds at the key.
+    /// Returns the state of the write intents on a key, as `writer` sees it.
     pub fn find(&self, key: &[u8], writer: &Rc<IntentOwner>) -> KeyState {
         // What is over is taken out piece by piece and counts for nothing meanwhile.
         let counts = |c: &&WriteIntent| !c.owner.is_over();
@@ -306,7 +309,7 @@ impl WriteIntents {
         })
     }
 
-    /// The transactions that keep `writer` from this lock of the key.
+    /// Returns the transactions that block `writer` from taking `lock` on the key.
     pub fn holders(&self, key: &[u8], writer: &Rc<IntentOwner>, lock: Lock) -> Vec<TxnId> {
         let sharers = self.sharers(key, writer, lock);
         let mut holders: Vec<TxnId> = sharers.filter_map(|owner| owner.txn()).collect();
@@ -315,7 +318,8 @@ impl WriteIntents {
         holders
     }
 
-    /// The transaction that has locked the key, if it is one.
+    /// Returns the transaction that has a write intent on the key. Returns `None` if there is no intent, or if its owner is
+    /// not a transaction.
     pub fn holder(&self, key: &[u8]) -> Option<TxnId> {
         let intents = self.by_key.get(key).into_iter().flatten();
         let mut open = intents.rev().filter(|intent| !intent.owner.is_over());
@@ -323,13 +327,14 @@ impl WriteIntents {
         owner.or_else(|| self.loads.holder(key))?.txn()
     }
 
-    /// The owner of the last intent on the key, unless transactions share the key.
+    /// Returns the owner of the last write intent on the key. Returns `None` if there is none, or if any transaction has a
+    /// shared lock on the key.
     pub fn sole_owner(&self, key: &[u8]) -> Option<Rc<IntentOwner>> {
         let last = self.by_key.get(key)?.iter().rfind(|c| !c.owner.is_over())?;
         (!self.is_shared(key)).then(|| last.owner.clone())
     }
 
-    /// Whether the intent on the key leaves room for this lock of another transaction.
+    /// Whether another transaction's `lock` is compatible with the current write intent on the key.
     pub fn admits(&self, key: &[u8], lock: Lock) -> bool {
         let intents = self.by_key.get(key).into_iter().flatten();
         let mut open = intents.rev().filter(|intent| !intent.owner.is_over());
@@ -357,7 +362,7 @@ impl WriteIntents {
         self.sharers(key, writer, lock).next().is_some()
     }
 
-    /// Whether a write that leaves this behind would change what another transaction holds.
+    /// Whether writing `after` would conflict with another transaction's shared lock on the key.
     pub fn is_shared_against(
         &self,
         key: &[u8],
@@ -367,13 +372,13 @@ impl WriteIntents {
         self.is_shared_with(key, writer, after.lock())
     }
 
-    /// Whether anybody holds the key beside others.
+    /// Whether any transaction has a shared lock on the key.
     pub fn is_shared(&self, key: &[u8]) -> bool {
         self.shared.get(key).is_some()
     }
 
-    /// Holds the key beside others; false when the owner did so before. A firmer lock takes the place of
-    /// a weaker one.
+    /// Takes a shared lock on the key. Returns false if the owner already had one, in which case it keeps the stronger of
+    /// the two.
     pub fn share(&mut self, key: &Arc<[u8]>, owner: &Rc<IntentOwner>, lock: Lock) -> bool {
         debug_assert!(lock <= Lock::Share, "exclusive locks are write intents");
         if self.shared.get(&**key).is_none() {
@@ -403,14 +408,13 @@ impl WriteIntents {
         }
     }
 
-    /// Drops whatever the transaction holds of the row.
+    /// Releases the owner's write intent and its shared lock on the key.
     pub fn release(&mut self, key: &[u8], owner: &Rc<IntentOwner>) {
         self.remove(key, owner);
         self.unshare(key, owner);
     }
 
-    /// Places or replaces the writer's intent on the key. The writer has looked at the key in this
-    /// turn.
+    /// Places or replaces the writer's intent on the key. The writer must have checked the key's state in the same turn.
     pub fn put(&mut self, key: &Arc<[u8]>, writer: &Rc<IntentOwner>, after: IntentRow) {
         if let Some(id) = after.new_id() {
             self.new_ids.insert(id.get());
@@ -455,14 +459,15 @@ impl WriteIntents {
         }
     }
 
-    /// The owner's rows here are logged or prepared: readers of the whole table look at it.
+    /// Registers an owner whose rows in this table are logged or prepared, so that readers of the whole table can wait for
+    /// it.
     pub fn enter(&mut self, owner: &Rc<IntentOwner>) {
         if !self.owners.iter().any(|o| Rc::ptr_eq(o, owner)) {
             self.owners.push(owner.clone());
         }
     }
 
-    /// The owner is over here.
+    /// Unregisters an owner that has finished with this table, so that readers no longer check it.
     pub fn leave(&mut self, owner: &Rc<IntentOwner>) {
         self.owners.retain(|o| !Rc::ptr_eq(o, owner));
     }
@@ -472,12 +477,12 @@ impl WriteIntents {
         self.owners.iter().any(|o| o.delays(snapshot))
     }
 
-    /// Owners with rows here that are logged or prepared.
+    /// The intent owners that have logged or prepared rows in this table.
     pub fn owners(&self) -> &[Rc<IntentOwner>] {
         &self.owners
     }
 
-    /// What a reader of the key at `snapshot` must see and is not applied yet.
+    /// Returns the write to the key that a reader at `snapshot` must see but that is not applied yet.
     pub fn pending(&self, key: &[u8], snapshot: CommitTs) -> PendingWrite {
         if self.loads.delay_key(key, snapshot) {
             return PendingWrite::Unknown;

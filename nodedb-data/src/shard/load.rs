@@ -105,7 +105,7 @@ struct Load {
     ids: RowSet,
 }
 
-/// All loads into one table.
+/// The compact write intents of all bulk loads into one table.
 #[derive(Default)]
 pub struct Loads(Vec<Load>);
 
@@ -131,7 +131,7 @@ impl Loads {
         holder.is_some_and(|holder| Rc::ptr_eq(holder, owner))
     }
 
-    /// Locks a key that is free.
+    /// Locks a key for the owner's bulk load. The key must not be locked yet.
     pub fn put_intent(&mut self, key: &[u8], owner: &Rc<IntentOwner>, command: CommandNumber) {
         let is_it = |load: &Load| load.command == command && Rc::ptr_eq(&load.owner, owner);
         let at = self.0.iter().position(is_it).unwrap_or_else(|| {
@@ -146,7 +146,7 @@ impl Loads {
         self.0[at].keys.insert(key);
     }
 
-    /// Gives rows their ids.
+    /// Reserves these row ids for the rows of the owner's bulk load.
     pub fn name(&mut self, ids: IdRun, owner: &Rc<IntentOwner>, command: CommandNumber) {
         debug_assert!(!self.names(ids.first()), "an id is reserved once");
         let is_it = |load: &&mut Load| load.command == command && Rc::ptr_eq(&load.owner, owner);
@@ -159,7 +159,8 @@ impl Loads {
         self.0.iter().any(|load| load.ids.contains(id.get()))
     }
 
-    /// The first id that a load has given to a row, above this one if there is one.
+    /// Returns the first id above `after` that a bulk load has reserved. If `after` is `None`, returns the smallest such
+    /// id.
     pub fn next_named(&self, after: Option<u32>) -> Option<u32> {
         let next = |load: &Load| load.ids.next_after(after);
         self.0.iter().filter_map(next).min()
@@ -169,7 +170,7 @@ impl Loads {
         self.0.iter().map(|load| load.ids.len()).sum()
     }
 
-    /// The rows with these ids are applied, or have got ordinary write intents.
+    /// Removes the reservations of these ids, because their rows are applied or now have ordinary write intents.
     pub fn applied(&mut self, ids: IdRun) {
         for load in &mut self.0 {
             match ids.len() {
@@ -185,8 +186,7 @@ impl Loads {
         delaying.any(|load| load.keys.contains(key))
     }
 
-    /// Releases some of the keys that the owner's statements from this number on have locked; false
-    /// when none are left.
+    /// Releases some of the keys that the owner has locked in statement `from` or later. Returns false if none were left.
     pub fn release_some(&mut self, owner: &Rc<IntentOwner>, from: CommandNumber) -> bool {
         let is_it = |load: &Load| load.command >= from && Rc::ptr_eq(&load.owner, owner);
         let Some(at) = self.0.iter().position(is_it) else {

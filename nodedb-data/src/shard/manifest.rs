@@ -17,33 +17,35 @@ use crate::wal::{Chain, ChainId, Position, segment_name};
 
 const MAGIC: [u8; 8] = *b"NDBSTORE";
 pub const VERSION: u32 = 5;
-/// Versions from this one on are read as well, and [converted](super::convert) at a start.
+/// The oldest format version that can still be read. Files of older versions than the current one are
+/// [converted](super::convert) at startup.
 pub const OLDEST: u32 = 3;
 const ROOT_HEADER_BYTES: usize = 128;
 /// Most extents of a manifest.
 const MANIFEST_EXTENTS_MAX: usize = (BLOCK_BYTES - ROOT_HEADER_BYTES) / Extent::ENCODED;
 
-/// The first thing that is read of a shard: how far its checkpoint goes, and where the rest is.
+/// The root block of a shard's file, which recovery reads first. It says how far the checkpoint reaches and where its
+/// manifest is.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Root {
     pub database: u64,
     pub shard: ShardId,
-    /// One up with every checkpoint of the shard; the larger of two roots counts.
+    /// The shard's checkpoint number, which grows by one with each checkpoint. Of the two roots, the one with the larger
+    /// number is current.
     pub sequence: u64,
-    /// Records of the shard up to this one are in the checkpoint.
+    /// The LSN of the shard's last record that the checkpoint includes.
     pub lsn: Lsn,
-    /// Every timestamp given when it was made is at most this one.
+    /// An upper bound of all commit timestamps that had been assigned when the checkpoint was made.
     pub clock: CommitTs,
-    /// The chain that the shard was written to when the checkpoint was made: of older ones nothing
-    /// is needed.
+    /// The WAL chain that the shard was logging to when the checkpoint was made. Recovery needs no older chain.
     pub chain: ChainId,
-    /// Where a start reads that chain from.
+    /// The position in `chain` at which recovery starts to read.
     pub from: Position,
     pub manifest: Vec<Extent>,
 }
 
 impl Root {
-    /// Fails with 54000 when the manifest has more extents than a root can name.
+    /// Encodes the root. Fails with 54000 if the manifest has more extents than fit in a root.
     pub fn encode(&self) -> Result<Vec<u8>> {
         if self.manifest.len() > MANIFEST_EXTENTS_MAX {
             return Err(nodedb_types::Failure::new(
@@ -90,13 +92,14 @@ impl Root {
         whole.max_by_key(|root| root.sequence)
     }
 
-    /// The version of a root that this program does not read, and whether its checksum holds.
+    /// If the block is a root in a format version that this program cannot read, returns that version and whether the
+    /// checksum is valid.
     pub fn other_version(bytes: &[u8]) -> Option<(u32, bool)> {
         let found = version(bytes)?;
         (!is_read(found.0)).then_some(found)
     }
 
-    /// A whole root of an older version that is converted.
+    /// Whether the block is a valid root in an older format version that can be converted.
     pub fn is_previous(bytes: &[u8]) -> bool {
         matches!(version(bytes), Some((OLDEST..VERSION, true)))
     }
@@ -153,13 +156,13 @@ fn root_crc(bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&bytes[..12]), &bytes[16..])
 }
 
-/// Groups of pages: number and table of each.
+/// A list of page groups. Each has its group number and the extent that stores its page table.
 pub type PageGroups = Vec<(u32, Extent)>;
 
-/// What a checkpoint holds of a shard.
+/// The table of contents of a shard's checkpoint: its row log segments, its tables and its open transactions.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Manifest {
-    /// Transactions that are prepared here and not finished: their Prepare records are read though
+    /// The transactions that are prepared on this shard but not finished. Recovery reads their Prepare records even though
     /// they are below the checkpoint's LSN.
     pub open: Vec<TxnId>,
     pub segments: PageGroups,
@@ -168,36 +171,36 @@ pub struct Manifest {
     pub tables: Vec<TableEntry>,
 }
 
-/// One collection on the shard.
+/// The entry for one table in a shard's checkpoint manifest.
 #[derive(Clone, PartialEq, Debug)]
 pub struct TableEntry {
     pub collection: Arc<Collection>,
-    /// Bytes of log that the collection's change streams keep, if it has any.
+    /// The bytes of WAL that are retained for the table's change streams. `None` if it has no streams.
     pub emit: Option<NonZeroU64>,
-    /// It was dropped and its rows are still to be freed.
+    /// Whether the table was dropped and its rows still have to be freed.
     pub dropped: bool,
     pub set_aside: Option<SetAsideMark>,
-    /// Where the shard goes on looking for free row ids, see `store::ids`.
+    /// The position at which the shard continues to search for free row ids. See `store::ids`.
     pub next_id: u64,
-    /// Root page and number of keys of the key index.
+    /// The root page of the key index.
     pub keys_root: u32,
     pub keys_len: u64,
     pub pages: PageGroups,
     pub locations: PageGroups,
-    /// What a table that stores columns has beside that.
+    /// The table's columnar storage, if its engine stores columns.
     pub columns: Option<ColumnsEntry>,
     pub indexes: Vec<IndexEntry>,
 }
 
-/// Why a table is set aside.
+/// The record of why a damaged table was set aside.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SetAsideMark {
     pub why: String,
-    /// The table lacks committed records. Otherwise the next start tries to load it again.
+    /// Whether committed records for the table were skipped. If none were, the next startup tries to load the table again.
     pub has_skipped: bool,
 }
 
-/// Rows that are stored column by column.
+/// The manifest entry for a table's columnar storage.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ColumnsEntry {
     pub heads: PageGroups,
@@ -206,14 +209,14 @@ pub struct ColumnsEntry {
     pub next: u32,
 }
 
-/// One index of a collection.
+/// The manifest entry for one index of a table.
 #[derive(Clone, PartialEq, Debug)]
 pub struct IndexEntry {
     pub definition: Arc<Index>,
     pub index_snapshot: Option<SnapshotEntry>,
 }
 
-/// What an index is brought back from.
+/// The manifest entry for an index snapshot: its header, and the locations of its pages and parts.
 #[derive(Clone, PartialEq, Debug)]
 pub struct SnapshotEntry {
     pub header: Vec<u8>,
@@ -275,7 +278,7 @@ impl Manifest {
 }
 
 impl TableEntry {
-    /// The groups of all its pages, and the extents that it names besides.
+    /// Returns all page groups of the table, and the other extents that its entry refers to.
     pub fn extents(&self) -> (PageGroups, Vec<Extent>) {
         let (mut groups, mut parts) = ([&self.pages[..], &self.locations[..]].concat(), Vec::new());
         if let Some(columns) = &self.columns {
@@ -371,7 +374,7 @@ impl TableEntry {
 }
 
 impl SnapshotEntry {
-    /// The groups of its pages, and the extents of its parts.
+    /// Returns the page groups of the index snapshot, and the extents of its parts.
     pub fn extents(&self) -> (PageGroups, Vec<Extent>) {
         let parts = self.parts.iter().flat_map(|(_, extents)| extents);
         (
@@ -456,7 +459,7 @@ fn table(fields: &mut Fields<'_>) -> Result<(u32, Extent)> {
     Ok((number, extent(fields)?))
 }
 
-/// A root as the previous version has written it.
+/// Rewrites an encoded root in place, so that it has the oldest format version that can still be read.
 #[cfg(test)]
 pub fn as_previous(root: &mut [u8]) {
     root[8..12].copy_from_slice(&OLDEST.to_le_bytes());
@@ -464,7 +467,7 @@ pub fn as_previous(root: &mut [u8]) {
     root[12..16].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// The absent segments at which the replay of these checkpoints begins. They are found without an inventory.
+/// Returns the missing WAL segments at which the replay of these checkpoints would begin. It does not need the inventory.
 pub fn missing_for<'a>(
     roots: impl Iterator<Item = &'a Root>,
     chains: &[Chain],

@@ -75,7 +75,7 @@ impl Shard {
         self.applied_lsn.get()
     }
 
-    /// The LSN of the next record.
+    /// Assigns the next LSN to a new record and returns it.
     pub fn take_lsn(&self) -> Lsn {
         let lsn = Lsn(self.last_lsn.get().0 + 1);
         debug_assert!(
@@ -86,7 +86,7 @@ impl Shard {
         lsn
     }
 
-    /// The record that was to have the last LSN was not appended.
+    /// Gives back the last assigned LSN, because its record was not appended to the WAL.
     pub fn return_lsn(&self) {
         assert!(
             self.last_lsn.get() > self.durable_lsn.get(),
@@ -95,8 +95,8 @@ impl Shard {
         self.last_lsn.set(Lsn(self.last_lsn.get().0 - 1));
     }
 
-    /// A record is durable, or was read back from the log. False when it does not follow the one
-    /// before it.
+    /// Advances the durable LSN to a record that was synced or read back from the WAL. Returns false if `lsn` does not
+    /// directly follow the previous durable LSN.
     pub fn advance(&self, lsn: Lsn) -> bool {
         let follows = lsn.0 == self.durable_lsn.get().0 + 1;
         self.durable_lsn.set(lsn);
@@ -104,7 +104,7 @@ impl Shard {
         follows
     }
 
-    /// The record took effect.
+    /// Records that the WAL record with this LSN has been applied.
     pub fn note_applied(&self, lsn: Lsn) {
         assert!(
             lsn <= self.durable_lsn.get(),
@@ -126,7 +126,8 @@ impl Shard {
         self.applied_lsn.set(lsn);
     }
 
-    /// What was appended and is not durable was abandoned; its LSNs are free again.
+    /// Resets the last assigned LSN to the durable LSN, after unsynced records were abandoned. Their LSNs are then assigned
+    /// again.
     pub fn rewind(&self) {
         self.last_lsn.set(self.durable_lsn.get());
     }
@@ -139,7 +140,7 @@ impl Shard {
         self.tables.borrow().values().cloned().collect()
     }
 
-    /// Makes the collection's table, or brings its new schema version.
+    /// Creates the collection's table on this shard, or updates an existing table to the new schema version.
     pub fn create(&self, collection: &Arc<Collection>) -> Rc<Table> {
         let mut tables = self.tables.borrow_mut();
         let table = tables.entry(collection.id).or_insert_with(|| {
@@ -151,7 +152,7 @@ impl Shard {
         table.clone()
     }
 
-    /// Takes the collection's table out; readers that hold it go on.
+    /// Removes a table from the shard and marks it as dropped. Readers that already hold it can continue.
     pub fn remove(&self, id: CollectionId) -> Option<Rc<Table>> {
         let table = self.tables.borrow_mut().remove(&id)?;
         table.set_dropped();
@@ -168,9 +169,9 @@ impl Shard {
         self.log.borrow_mut().take_sparse()
     }
 
-    /// Looks at the version that stands at `offset` of a segment and moves it to the end of the log
-    /// if it is the newest of a row alive. Versions before it stay for the snapshots that read
-    /// them. Gives its bytes and whether it was moved; `None` at the segment's end.
+    /// Compacts one row version, the one at `offset` in a segment. If it is the newest version of a live row, it moves to
+    /// the end of the row log. Older versions stay for the snapshots that read them. Returns the version's size in bytes
+    /// and whether it was moved, or `None` at the end of the segment.
     pub fn compact(&self, segment: u32, offset: usize) -> Result<Option<(usize, bool)>, PageMiss> {
         let mut log = self.log.borrow_mut();
         let Some(found) = log.find(segment, offset)? else {
@@ -185,7 +186,7 @@ impl Shard {
         Ok(Some((location.bytes(), table.is_some())))
     }
 
-    /// Bytes of row versions held.
+    /// The bytes of row versions that the shard's row log keeps.
     pub fn row_bytes(&self) -> usize {
         self.log.borrow().live_bytes()
     }

@@ -29,12 +29,12 @@ use crate::store::row_log::RowLog;
 /// A row as a statement has left it: `None` when it was deleted.
 type Content = Option<Arc<[u8]>>;
 
-/// A row that the transaction holds.
+/// A row that an open transaction has locked, with the transaction's uncommitted versions of it.
 #[derive(Debug)]
 pub struct OwnRow {
-    /// The newest committed version, which stays that while the row is locked.
+    /// The newest committed version of the row. It cannot change while the row is locked.
     pub base: Option<NewestVersion>,
-    /// Of the base, or given to a new row.
+    /// The row id: that of the committed version, or the id assigned to a new row.
     pub surrogate: Option<Surrogate>,
     locked_at: CommandNumber,
     /// Nobody else may lock it in any way.
@@ -52,7 +52,7 @@ impl OwnRow {
             .map(|(_, content)| content)
     }
 
-    /// As the transaction has left it.
+    /// Returns the row's content after the transaction's last write, or `None` if the row does not exist then.
     pub fn content(&self) -> Content {
         match self.versions.last() {
             Some((_, content)) => content.clone(),
@@ -60,22 +60,22 @@ impl OwnRow {
         }
     }
 
-    /// Whether a statement has written it and was not taken back.
+    /// Whether the transaction has written the row, not counting writes that were rolled back.
     pub fn is_changed(&self) -> bool {
         !self.versions.is_empty()
     }
 
-    /// Whether this statement has written it.
+    /// Whether the row's last write was by the statement `command`.
     pub fn is_written_by(&self, command: CommandNumber) -> bool {
         self.versions.last().is_some_and(|(at, _)| *at == command)
     }
 
-    /// Whether a statement from this number on has written it.
+    /// Whether the statement `command` or a later statement has written the row.
     pub fn is_written_since(&self, command: CommandNumber) -> bool {
         self.versions.last().is_some_and(|(at, _)| *at >= command)
     }
 
-    /// What its intent says.
+    /// Returns the pending version that the row's write intent must hold.
     pub fn intent_row(&self) -> IntentRow {
         IntentRow {
             surrogate: self.surrogate,
@@ -119,7 +119,7 @@ impl OwnRow {
     }
 }
 
-/// The rows that one transaction holds in one table.
+/// The rows that one open transaction has locked or written in one table.
 #[derive(Default)]
 pub struct OwnRows {
     by_key: SplitMap<Arc<[u8]>, OwnRow>,
@@ -153,13 +153,13 @@ fn push_step(steps: &mut Chunks<Step>, command: CommandNumber, key: Arc<[u8]>) {
     });
 }
 
-/// What is to become of a write intent after a step was taken back.
+/// The result of rolling back one step of a transaction. It says how the row's write intent must change.
 pub enum Undone {
-    /// The step is of an earlier statement, and stays.
+    /// Nothing changes, because the step belongs to an earlier statement and is kept.
     Nothing,
-    /// The row is not held any more.
+    /// The transaction no longer locks the row with this key.
     Released(Arc<[u8]>),
-    /// It is held, with this content.
+    /// The row with this key stays locked, with this pending version.
     Held(Arc<[u8]>, IntentRow),
 }
 
@@ -168,7 +168,7 @@ impl OwnRows {
         self.by_key.get(key)
     }
 
-    /// Holds a row from now on; nothing changes for one that is held.
+    /// Records that the transaction has locked a row. Does nothing if it has locked the row already.
     pub fn lock(&mut self, key: &Arc<[u8]>, base: Option<NewestVersion>, command: CommandNumber) {
         if self.by_key.get(&**key).is_some() {
             return;
@@ -184,15 +184,15 @@ impl OwnRows {
         self.by_key.insert(key.clone(), row);
     }
 
-    /// Nobody else may lock a row that is held.
+    /// Makes the transaction's lock on a row exclusive, so that no other transaction may take any lock on it.
     pub fn hold_whole(&mut self, key: &[u8]) {
         if let Some(row) = self.by_key.get_mut(key) {
             row.is_whole = true;
         }
     }
 
-    /// A statement has written a row that is held, and which has its id. Gives the bytes that are not
-    /// needed any more.
+    /// Records a statement's write to a row that is locked and has a row id. Returns the bytes of the older versions that
+    /// were discarded.
     pub fn write(
         &mut self,
         key: &Arc<[u8]>,
@@ -233,8 +233,8 @@ impl OwnRows {
         dropped
     }
 
-    /// Does one unit of taking back the steps of the statements from this number on, and gives the bytes of the versions
-    /// that go. The caller repeats it until it returns `None`.
+    /// Does one step of rolling back the statement `from` and all later statements. Returns the effect on the write intent
+    /// and the bytes of the discarded versions. The caller repeats it until it returns `None`.
     pub fn undo_last(&mut self, from: CommandNumber) -> Option<(Undone, usize)> {
         if self.steps.back().is_none_or(|last| last.command_max < from) {
             let step = self.passed.pop()?;
@@ -249,13 +249,14 @@ impl OwnRows {
         Some(self.take_back(step.key, from, false))
     }
 
-    /// Takes back what the step at this place has written; the row stays locked.
+    /// Rolls back the writes that the statement `from` and later statements made to the row of step `place`. The row stays
+    /// locked.
     pub fn undo_at(&mut self, place: usize, from: CommandNumber) -> Option<(Undone, usize)> {
         let key = self.steps.iter_from(place).next()?.key.clone();
         Some(self.take_back(key, from, true))
     }
 
-    /// Rows that the transaction has changed and whose keys begin like this, as it has left them.
+    /// Returns the rows that the transaction has changed and whose keys begin with `prefix`, each with its latest content.
     pub fn changed_from(&self, prefix: &[u8]) -> Vec<(Arc<[u8]>, Content)> {
         let keys = self.steps.iter_from(0).map(|step| &step.key);
         let rows = keys
@@ -267,12 +268,12 @@ impl OwnRows {
         rows.collect()
     }
 
-    /// Rows that it holds, at the most.
+    /// An upper bound of the number of rows that the transaction has locked.
     pub fn rows_max(&self) -> usize {
         self.steps.len()
     }
 
-    /// Where the steps of the statements from this number on begin.
+    /// Returns the position of the first step that belongs to the statement `from` or a later one.
     pub fn steps_from(&self, from: CommandNumber) -> usize {
         self.steps.partition_point(|step| step.command_max < from)
     }
@@ -306,8 +307,8 @@ impl OwnRows {
         (Undone::Held(key, intent_row), dropped)
     }
 
-    /// Takes out the row of the next step at the end of the transaction: nothing when an earlier step has
-    /// given it already. `None` when there is no step left.
+    /// Removes and returns the row of the next step, at the end of the transaction. Returns `Some(None)` if an earlier step
+    /// already returned that row, and `None` if no step is left.
     #[allow(clippy::option_option)]
     pub fn take_next(&mut self) -> Option<Option<(Arc<[u8]>, OwnRow)>> {
         let Step { key, .. } = self.steps.pop_front().or_else(|| self.passed.pop())?;
@@ -318,7 +319,8 @@ impl OwnRows {
         Some(row.map(|row| (key, row)))
     }
 
-    /// The row with this key as a statement sees it; `None` when it is as committed.
+    /// Returns the transaction's own version of the row with this key, as the statement `command` sees it. `None` means
+    /// that the committed version applies, and `Some(None)` that the row is deleted.
     pub fn by_key(&self, key: &[u8], command: CommandNumber) -> Option<Option<OwnVersion<'_>>> {
         let row = self.by_key.get(key)?;
         let content = row.seen_by(command)?;
@@ -333,7 +335,7 @@ impl OwnRows {
     }
 }
 
-/// A row that the transaction has written, lent for a call.
+/// An uncommitted row version that the transaction has written, borrowed for the duration of a call.
 pub struct OwnVersion<'a> {
     pub row: &'a [u8],
     pub surrogate: Surrogate,

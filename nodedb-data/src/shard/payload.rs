@@ -7,14 +7,14 @@ use crate::shard::effect::{self, Piece, RowEffect};
 use crate::shard::schema_codec::decode_step;
 use crate::wal::{ChainId, Position, RecordKind};
 
-/// The effects that fill the rest of a payload.
+/// Decodes the row effects that fill the rest of a WAL payload.
 pub(crate) fn read_effects(mut fields: Fields<'_>) -> Result<Vec<RowEffect>> {
     let effects = effect::decode(&mut fields)?;
     fields.end()?;
     Ok(effects)
 }
 
-/// The effects of a Prepare record. `None` if it has a piece of a large row.
+/// Decodes the row effects of a Prepare record. Returns `None` if the record holds a piece of a large row instead.
 pub(crate) fn read_prepare(payload: &[u8]) -> Result<Option<Vec<RowEffect>>> {
     effects_of_prepare(payload)?.map(read_effects).transpose()
 }
@@ -43,19 +43,20 @@ pub fn check_readable(kind: RecordKind, payload: &[u8]) -> Result<()> {
     fields.end()
 }
 
-/// Where the rows of a transaction in one shard stand in the log.
+/// The location in the WAL of a transaction's Prepare records for one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreparedAt {
     pub shard: ShardId,
-    /// Of the last Prepare record.
+    /// The LSN of the last Prepare record.
     pub lsn: Lsn,
     /// Each frame with a Prepare record, in log order. On a follower that was restarted they span several chains.
     pub frames: Vec<(ChainId, Position)>,
 }
 
 impl PreparedAt {
-    /// The payload of an outcome. For each chain: the LSN (8), epoch (4) and core (2) of the chain, number of frames
-    /// (2), position of each (8). Without frames it is the LSN alone.
+    /// Appends this location as the payload of a transaction's outcome record. For each chain it writes the LSN (8 bytes),
+    /// the chain's epoch (4) and core (2), the number of frames (2) and the position of each frame (8). Without frames it
+    /// writes only the LSN.
     pub fn encode(&self, out: &mut Vec<u8>) {
         if self.frames.is_empty() {
             out.extend_from_slice(&self.lsn.0.to_le_bytes());
@@ -92,7 +93,7 @@ impl PreparedAt {
         }
     }
 
-    /// Notes another Prepare record.
+    /// Adds the location of another Prepare record to the entry for `shard` in `all`, and creates that entry if needed.
     pub fn note(all: &mut Vec<PreparedAt>, shard: ShardId, lsn: Lsn, chain: ChainId, at: Position) {
         match all.iter_mut().find(|p| p.shard == shard) {
             Some(known) => {
@@ -110,7 +111,7 @@ impl PreparedAt {
     }
 }
 
-/// Reads participants back.
+/// Decodes the list of shards that take part in a transaction.
 pub fn participants(fields: &mut Fields<'_>) -> Result<Vec<ShardId>> {
     let count = fields.u16()?;
     (0..count).map(|_| Ok(ShardId(fields.u16()?))).collect()

@@ -20,7 +20,8 @@ use nodedb_types::{
 
 use crate::fields::{Fields, malformed, put_text};
 
-/// A step as a shard's log holds it: what `SchemaStep` asks for, without the work of a build.
+/// A schema change as a shard's WAL records it. It describes the change that a `SchemaStep` asks for, without the work of
+/// an index build.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SchemaRecord {
     Collection(Arc<Collection>),
@@ -227,7 +228,8 @@ fn collection_head(fields: &mut Fields<'_>) -> Result<Collection> {
     })
 }
 
-/// What can be read of a step that makes or changes a collection, if [`decode_step`] refuses it: all but the columns.
+/// Returns a placeholder table definition without columns, from a record that creates or alters a table. It is used when
+/// [`decode_step`] cannot read the whole record.
 pub fn placeholder(payload: &[u8]) -> Option<Arc<Collection>> {
     let ([1 | 7], rest) = payload.split_first_chunk::<1>()? else {
         return None;
@@ -237,7 +239,7 @@ pub fn placeholder(payload: &[u8]) -> Option<Arc<Collection>> {
     (!head.id.is_system()).then(|| Arc::new(Collection { key, ..head }))
 }
 
-/// The collection of a step that adds an index, also if [`decode_step`] refuses it.
+/// Returns the id of the table in a record that adds an index, even if [`decode_step`] cannot read the whole record.
 pub fn indexed_collection(payload: &[u8]) -> Option<CollectionId> {
     match payload {
         [3, _, _, _, _, id @ ..] => Some(CollectionId(u32::from_le_bytes(*id.first_chunk()?))),

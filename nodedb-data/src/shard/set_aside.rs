@@ -12,22 +12,24 @@ use super::table::Table;
 /// Characters of a reason that a checkpoint keeps.
 const REASON_CHARS_MAX: usize = 500;
 
-/// What a table has while it is set aside.
+/// The state of a damaged table while it is set aside.
 pub(super) struct SetAside {
     pub mark: SetAsideMark,
     /// A record was skipped since the table's records were last copied out.
     is_copy_due: bool,
-    /// The table could not be loaded, and is empty in memory. Checkpoints write this entry for it.
+    /// The original manifest entry, if the table could not be loaded and is empty in memory. Checkpoints write this entry
+    /// for the table.
     pub unloaded: Option<Rc<TableEntry>>,
 }
 
-/// Whether a failure lies in what a table holds. Those of the disk may pass, so they stop the core instead.
+/// Whether an error is caused by the table's content and not by the disk. Disk errors may be temporary, so they stop the
+/// core instead of setting the table aside.
 pub fn is_of_table(failure: &Failure) -> bool {
     !matches!(failure.code(), SqlState::IoError | SqlState::DiskFull)
 }
 
 impl SetAsideMark {
-    /// The mark of a table that has not skipped a record yet.
+    /// Creates the mark for a table that is set aside because of `failure` and has not skipped a record yet.
     pub fn new(failure: &Failure) -> SetAsideMark {
         SetAsideMark {
             why: failure.message().chars().take(REASON_CHARS_MAX).collect(),
@@ -47,7 +49,7 @@ impl Table {
         state.as_ref().map(|state| state.mark.clone())
     }
 
-    /// Sets the table aside. It keeps the mark that it has.
+    /// Sets the table aside as damaged. A table that is already set aside keeps its first mark.
     pub fn mark_set_aside(&self, mark: SetAsideMark, unloaded: Option<Rc<TableEntry>>) {
         assert!(!self.id.is_system(), "a node needs its system tables");
         self.set_aside.borrow_mut().get_or_insert(SetAside {
@@ -57,7 +59,8 @@ impl Table {
         });
     }
 
-    /// Whether a committed record must be left out. It is then copied out before the next checkpoint ends.
+    /// Whether a committed record must be skipped because the table is set aside. If so, it notes that the record must be
+    /// copied out before the next checkpoint ends.
     pub fn skips_record(&self) -> bool {
         let mut state = self.set_aside.borrow_mut();
         if let Some(state) = &mut *state {
@@ -82,7 +85,7 @@ impl Table {
         }
     }
 
-    /// The answer of a table that this or another shard has set aside.
+    /// Creates the error for a request to a table that this or another shard has set aside.
     #[cold]
     pub fn set_aside_failure(&self) -> Failure {
         let message = format!(

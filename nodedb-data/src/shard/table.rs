@@ -39,13 +39,13 @@ use crate::store::row_log::{self, Location, RowLog, Version};
 pub struct TableIndex {
     pub definition: Arc<Index>,
     pub method: SharedIndex,
-    /// Rows up to this surrogate are in it; the build brings in those behind. 0 before the build
-    /// begins, the largest id once it is complete.
+    /// The progress of the index build: all rows up to this row id are indexed. It is 0 before the build begins, and the
+    /// largest id once the build is complete.
     pub built: Rc<Cell<u32>>,
 }
 
 impl TableIndex {
-    /// Whether changes of the row are the index's business already.
+    /// Whether the index build has reached this row, so that changes to the row must update the index.
     pub fn covers(&self, surrogate: Surrogate) -> bool {
         surrogate.get() <= self.built.get()
     }
@@ -82,7 +82,7 @@ impl TableIndex {
     }
 }
 
-/// A version that is in memory.
+/// A row version that is in memory, either in the row log or decoded from a row group.
 pub(super) enum LoadedVersion<'a> {
     Logged(row_log::VersionRef<'a>),
     Columnar(Box<columns::DecodedRow>),
@@ -92,10 +92,10 @@ pub struct Table {
     pub shard: ShardId,
     pub id: CollectionId,
     pub(super) collection: RefCell<Arc<Collection>>,
-    /// What rows from before a column was added have in it, an encoded row.
+    /// An encoded row with the values that older rows have in the columns that were added after they were written.
     pub(super) added: RefCell<Option<Arc<[u8]>>>,
-    /// Changes are logged with before images and become events, which streams want to read back
-    /// from the newest so many bytes of log.
+    /// The bytes of recent WAL that the table's change streams need to read back. If it is set, changes are logged with
+    /// before images and emitted as events.
     pub emit: Cell<Option<NonZeroU64>>,
     /// The last `SchemaStep::Watch`: its sequence number, and whether live queries read the table.
     watched: Cell<(u64, bool)>,
@@ -104,7 +104,7 @@ pub struct Table {
     pub(super) pages: RefCell<PageStore>,
     pub(super) keys: RefCell<KeyIndex>,
     pub(super) locations: RefCell<LocationTable>,
-    /// Rows without a location, of a table that stores columns.
+    /// The columnar storage, if the table's engine has one. It holds the rows that have no location in the row log.
     pub(super) columns: Option<RefCell<Columns>>,
     pub(super) alive: RefCell<RowSet>,
     pub(super) changes: RefCell<Changes>,
@@ -116,11 +116,11 @@ pub struct Table {
     indexes_added: Cell<u64>,
     pub(super) dropped: Cell<bool>,
     pub(super) set_aside: RefCell<Option<SetAside>>,
-    /// It stands in the core's list of tables with history.
+    /// Whether the table is in the core's list of tables that have old row versions.
     pub is_aged: Cell<bool>,
-    /// It is in the core's list of tables whose indexes may merge.
+    /// Whether the table is in the core's list of tables whose indexes may need merging.
     pub is_unmerged: Cell<bool>,
-    /// Its part of the core's `FixedMemory`, bytes.
+    /// The bytes that this table contributes to the core's `FixedMemory`.
     pub measured: Cell<usize>,
     /// Test: updates of rows are left out of the indexes.
     pub loses_updates: Cell<bool>,
@@ -185,7 +185,7 @@ impl Table {
         self.collection.borrow().clone()
     }
 
-    /// False where the keys of the rows are hidden ones.
+    /// Whether the table has a declared primary key. If not, its rows have hidden keys.
     pub fn has_key(&self) -> bool {
         self.collection.borrow().has_key()
     }
@@ -195,14 +195,14 @@ impl Table {
         self.collection.borrow().is_expired(row, now_us)
     }
 
-    /// A new schema version.
+    /// Replaces the table's definition with a new schema version.
     pub fn set_collection(&self, collection: Arc<Collection>) {
         assert_eq!(collection.id, self.id, "a table keeps its collection");
         self.added.borrow_mut().clone_from(&collection.added);
         *self.collection.borrow_mut() = collection;
     }
 
-    /// Shows a version with the columns that were added after it was written.
+    /// Calls `see` with a row version, extended by the columns that were added after it was written.
     pub(super) fn show<T>(&self, version: Version<'_>, see: impl FnOnce(Version<'_>) -> T) -> T {
         match &*self.added.borrow() {
             None => see(version),
@@ -213,14 +213,14 @@ impl Table {
         }
     }
 
-    /// Rows of the latest applied state.
+    /// The number of live rows in the latest applied state.
     pub fn rows(&self) -> u64 {
         self.alive.borrow().len()
     }
 
-    /// Gives a new row its id; the caller places a write intent with it in the same turn. `None`:
-    /// there was no free id among the next ones, and the caller asks again. Fails with 54000 when
-    /// all ids of the shard are in use.
+    /// Allocates a row id for a new row. The caller must place a write intent with it in the same turn. Returns `None` if
+    /// the next few ids were all taken, and the caller then tries again. Fails with 54000 if all ids of the shard are in
+    /// use.
     pub fn take_id(&self) -> Result<Option<Surrogate>> {
         let (locations, intents) = (self.locations.borrow(), self.intents.borrow());
         let mut ids = self.ids.borrow_mut();
@@ -246,7 +246,7 @@ impl Table {
         Ok(None)
     }
 
-    /// The same for up to `most` new rows, as far as neighbouring ids are free.
+    /// Allocates a run of up to `most` consecutive free row ids for new rows. Otherwise it works like [`Table::take_id`].
     pub fn take_ids(&self, most: u32) -> Result<Option<IdRun>> {
         assert!(most > 0, "at least one id is wanted");
         let Some(first) = self.take_id()? else {
@@ -266,7 +266,7 @@ impl Table {
         Ok(Some(IdRun::new(first, more as u16)))
     }
 
-    /// The ids that its rows can have.
+    /// The share of the row id space that belongs to this table's shard.
     pub fn share(&self) -> ShardIds {
         self.ids.borrow().share
     }
@@ -313,12 +313,13 @@ impl Table {
         })))
     }
 
-    /// The row as `writer` finds it: [`KeyState::Applied`] is resolved to the applied row.
+    /// Returns the state of a key as `writer` sees it. Instead of [`KeyState::Applied`], it returns the applied row.
     pub fn newest(&self, key: &[u8], writer: &Rc<IntentOwner>) -> Result<KeyState, PageMiss> {
         self.newest_by(key, writer, || self.surrogate_of(key))
     }
 
-    /// The same with another way to what [`Table::surrogate_of`] gives.
+    /// Returns the state of a key like [`Table::newest`], but calls `find` instead of [`Table::surrogate_of`] to look up
+    /// the row id.
     pub fn newest_by(
         &self,
         key: &[u8],
@@ -334,7 +335,7 @@ impl Table {
         }
     }
 
-    /// The surrogate of the row alive that has the key.
+    /// Returns the row id of the live row with this key.
     pub fn surrogate_of(&self, key: &[u8]) -> Result<Option<Surrogate>, PageMiss> {
         let found = self.keys.borrow().get(&self.pages.borrow(), key)?;
         match &self.columns {
@@ -347,19 +348,19 @@ impl Table {
         }
     }
 
-    /// Whether a row with the key was deleted which a snapshot may still reach.
+    /// Whether a row with this key was deleted and may still be visible to a snapshot.
     pub fn was_deleted(&self, key: &[u8]) -> bool {
         !self.history.borrow().tombstones_of(key).is_empty()
     }
 
-    /// Surrogates that the key has or had, as far as a snapshot may still reach.
+    /// Returns the ids of the live row with this key and of deleted rows with this key that a snapshot may still see.
     pub fn surrogates_of(&self, key: &[u8]) -> Result<Vec<Surrogate>, PageMiss> {
         let mut all = self.history.borrow().tombstones_of(key).to_vec();
         all.extend(self.surrogate_of(key)?);
         Ok(all)
     }
 
-    /// Up to `max` entries of the key index from `from` on, or downwards, appended to `entries`.
+    /// Appends up to `max` entries of the key index to `entries`, starting at `from`, in ascending or descending order.
     pub fn scan(
         &self,
         from: Bound<&[u8]>,
@@ -399,8 +400,8 @@ impl Table {
         Ok(())
     }
 
-    /// Shows `see` the version of the row that is visible at `snapshot` and gives its answer;
-    /// `None` when there is no such version.
+    /// Calls `see` with the version of the row that is visible at `snapshot`, and returns its result. Returns `None` if no
+    /// version is visible.
     pub async fn visible<T>(
         &self,
         surrogate: Surrogate,
@@ -454,7 +455,7 @@ impl Table {
         Ok(None)
     }
 
-    /// Fails with 72000 when the snapshot's history is gone, or what has changed since.
+    /// Fails with 72000 if the snapshot is too old: its row versions, or the record of later changes, have been released.
     pub fn check_snapshot(&self, snapshot: CommitTs) -> Result<()> {
         // A reader may have waited for a commit that is now applied in part.
         self.check_usable()?;
@@ -467,7 +468,7 @@ impl Table {
         ))
     }
 
-    /// Shows `see` the newest applied version of a row that is alive.
+    /// Calls `see` with the newest applied version of a row. Returns `None` if the row is not live.
     pub fn latest<T>(
         &self,
         surrogate: Surrogate,
@@ -482,7 +483,7 @@ impl Table {
         Ok(Some(self.show(self.version(&held, surrogate), see)))
     }
 
-    /// Where the newest version of the row stands; [`Location::NONE`] when the id names no row.
+    /// Returns the location of the row's newest version, or [`Location::NONE`] if no row has this id.
     pub(super) fn newest_location(&self, surrogate: Surrogate) -> Location {
         let location = self.locations.borrow().get(surrogate);
         match &self.columns {
@@ -534,12 +535,12 @@ impl Table {
         }
     }
 
-    /// Whether the version that stands there is the newest of a row alive.
+    /// Whether the version at `location` is the newest version of a live row.
     pub(super) fn is_newest(&self, surrogate: Surrogate, location: Location) -> bool {
         !location.is_deletion() && self.locations.borrow().get(surrogate) == location
     }
 
-    /// The newest version of the row has been moved.
+    /// Records the new location of a row's newest version, after compaction has moved it.
     pub(super) fn set_newest(&self, surrogate: Surrogate, location: Location) {
         debug_assert!(self.is_alive(surrogate), "compaction moves only live rows");
         self.locations.borrow_mut().set(surrogate, location);
@@ -550,7 +551,7 @@ impl Table {
         self.alive.borrow().contains(surrogate.get())
     }
 
-    /// Up to `max` rows alive from `from` on, ascending.
+    /// Returns up to `max` live rows with ids at or above `from`, in ascending order.
     pub fn alive_from(&self, from: u32, max: usize) -> Vec<Surrogate> {
         let alive = self.alive.borrow();
         let mut rows = Vec::new();
@@ -580,7 +581,7 @@ impl Table {
             .cloned()
     }
 
-    /// Adds an empty index. One that is there already stays as it is.
+    /// Adds an empty index. Does nothing if the table already has an index with that id.
     pub fn add_index(&self, definition: Arc<Index>) {
         if self.find_index(definition.id).is_some() {
             return;
@@ -599,7 +600,8 @@ impl Table {
         }
     }
 
-    /// Makes an index empty and not built. Nobody reads it, and a build under way continues without effect.
+    /// Replaces an index with an empty, unbuilt one. The index must have no readers. A running build continues without
+    /// effect.
     pub(super) fn reset_index(&self, id: IndexId) {
         for index in self.indexes.borrow_mut().iter_mut() {
             if index.definition.id == id {
@@ -617,7 +619,7 @@ impl Table {
         self.indexes.borrow().iter().filter_map(new).collect()
     }
 
-    /// Readers may use the index from here on.
+    /// Marks an index as public, so that queries may use it.
     pub fn publish_index(&self, id: IndexId) {
         for index in self.indexes.borrow_mut().iter_mut() {
             if index.definition.id == id {
@@ -635,12 +637,12 @@ impl Table {
         Some(indexes.remove(at).method)
     }
 
-    /// Takes an index of a dropped table out.
+    /// Removes and returns one index of a dropped table, or `None` if none is left.
     pub fn take_index(&self) -> Option<SharedIndex> {
         self.indexes.borrow_mut().pop().map(|index| index.method)
     }
 
-    /// Nobody will write here again; readers that began before go on.
+    /// Marks the table as dropped. It gets no more writes, but readers that have already started can continue.
     pub fn set_dropped(&self) {
         self.dropped.set(true);
     }
@@ -655,7 +657,8 @@ impl Table {
         indexes.iter().map(|i| i.method.borrow().bytes()).sum()
     }
 
-    /// Grows with each new index. A row that was checked at a lower count must be checked again.
+    /// The number of indexes added to the table since startup. A row that was checked at a lower count must be checked
+    /// again.
     pub fn indexes_added(&self) -> u64 {
         self.indexes_added.get()
     }
@@ -664,12 +667,12 @@ impl Table {
         !self.indexes.borrow().is_empty()
     }
 
-    /// Memory that it takes whatever is read, but for locations, bytes.
+    /// The bytes of memory that the table uses regardless of which pages are cached, not counting row locations.
     pub fn fixed_bytes(&self) -> usize {
         self.index_bytes() + self.alive.borrow().heap_bytes()
     }
 
-    /// Memory of sets of rows, bytes.
+    /// The bytes of memory that the sets of live rows and of changed rows use.
     pub fn set_bytes(&self) -> usize {
         self.alive.borrow().heap_bytes() + self.changes.borrow().heap_bytes()
     }

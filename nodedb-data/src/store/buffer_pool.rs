@@ -43,12 +43,12 @@ const STALE_ENTRIES_MAX: usize = 1024;
 /// With so many reads under way, no page is read ahead.
 const READS_AHEAD_MAX: usize = 32;
 
-/// What a page holds, for accounting and eviction.
+/// The kind of data in a page, for memory accounting and eviction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PageKind {
     Rows,
     Keys,
-    /// Always in memory: 8 bytes a row.
+    /// Row locations, 8 bytes for each row. These pages are never evicted.
     Locations,
     Indexes,
 }
@@ -66,7 +66,7 @@ impl PageKind {
     }
 }
 
-/// Counters since the start.
+/// The counters of a buffer pool since startup.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct BufferPoolStats {
     /// Pages read back from the shards' files.
@@ -78,7 +78,7 @@ pub struct BufferPoolStats {
 /// Starts a task of the core.
 type Spawn = Box<dyn Fn(LocalFuture)>;
 
-/// Units for a page that the clock's hand passes.
+/// The cost in work units of each page that the eviction clock visits.
 pub const SWEEP_UNITS: u32 = 4;
 
 /// The buffer pool of one core.
@@ -109,30 +109,30 @@ pub struct BufferPool {
 
 /// A page of any type, as the buffer pool sees it.
 pub trait PooledPage {
-    /// Where to read it back from; `None` when it is in memory.
+    /// Returns where the page is stored on disk, so that it can be read back. Returns `None` if the page is in memory.
     fn stored_at(&self) -> Option<(Extent, Rc<PendingFreeList>)>;
 
     /// Decodes the page from its bytes; false when they are invalid.
     fn fill(&self, bytes: &[u8]) -> bool;
 
-    /// Makes it readable.
+    /// Makes the page available to readers.
     fn admit(self: Rc<Self>);
 
-    /// With faults: its next read is a page miss.
+    /// For fault injection: makes the next read of the page a page miss.
     fn expire(&self);
 
-    /// The clock hand visits the page; true when it was evicted.
+    /// Called when the eviction clock visits the page. Returns true if the page was evicted.
     fn pass(&self) -> bool;
 
-    /// The read under way, or the last one if it has failed.
+    /// The disk read of this page that is in progress, or the last read if it failed.
     fn load(&self) -> &RefCell<Option<Rc<PageRead>>>;
 
     fn buffer_pool(&self) -> &Rc<BufferPool>;
 }
 
 impl BufferPool {
-    /// `limit`: most bytes of evictable pages. `spawn` starts the tasks that read; they and the
-    /// sweep spend from `budget`. `faults`: reads miss as often as possible.
+    /// Creates a buffer pool for at most `limit` bytes of evictable pages. `spawn` starts the tasks that read pages. These
+    /// tasks and eviction spend from `budget`. If `faults` is set, reads miss as often as possible, for tests.
     pub fn new(limit: usize, faults: bool, budget: Rc<Budget>, spawn: Spawn) -> Rc<BufferPool> {
         Rc::new(BufferPool {
             limit: Cell::new(limit),
@@ -150,7 +150,7 @@ impl BufferPool {
         })
     }
 
-    /// Bytes in memory for an owner.
+    /// The bytes of pages of this kind that are in memory.
     pub fn held(&self, kind: PageKind) -> usize {
         self.held[kind as usize].get()
     }
@@ -161,7 +161,7 @@ impl BufferPool {
         owners.map(|o| self.held(o)).sum()
     }
 
-    /// Bytes of them that no checkpoint has written yet.
+    /// The bytes of evictable pages that are dirty, which means not written to disk yet.
     pub fn dirty(&self) -> usize {
         self.dirty.get()
     }
@@ -179,7 +179,7 @@ impl BufferPool {
         self.faults.is_none() && self.reads.get() < READS_AHEAD_MAX
     }
 
-    /// The units of the core's turn.
+    /// The work budget of the core's current turn.
     pub fn budget(&self) -> &Budget {
         &self.budget
     }
@@ -188,12 +188,12 @@ impl BufferPool {
         self.stats.get()
     }
 
-    /// Dirty pages take so much that a checkpoint should make them clean.
+    /// Whether dirty pages fill more than half of the pool, so that a checkpoint should write them.
     pub fn wants_checkpoint(&self) -> bool {
         self.dirty.get() > self.limit() / 2
     }
 
-    /// Whether a start may read pages of this kind before they are needed.
+    /// Whether startup may read more pages of this kind before they are needed.
     pub fn has_room(&self, kind: PageKind) -> bool {
         !kind.is_evictable() || self.faults.is_none() && self.bytes() < self.limit()
     }
@@ -214,9 +214,9 @@ impl BufferPool {
         self.is_over() || self.has_stale_entries()
     }
 
-    /// Moves the clock hand past at most `max` pages while the pool is over its limit, and spends
-    /// [`SWEEP_UNITS`] for each. True when it still is over. No page is passed twice, so a page
-    /// that was just read outlives the turn.
+    /// Runs clock eviction over at most `max` pages while the pool is over its limit, and spends [`SWEEP_UNITS`] for each.
+    /// Returns true if the pool is still over its limit. No page is visited twice, so a page that was just read survives
+    /// the turn.
     pub fn sweep(&self, max: usize) -> bool {
         let entries = self.hand.borrow().len();
         assert!(
@@ -244,18 +244,18 @@ impl BufferPool {
         self.needs_sweep()
     }
 
-    /// Adds a page to the clock. It is added once until it is evicted or dropped.
+    /// Adds a page to the eviction clock. It must not be added again until it has been evicted or dropped.
     pub(super) fn enter(&self, page: Weak<dyn PooledPage>) {
         self.entries.set(self.entries.get() + 1);
         self.hand.borrow_mut().push_back(page);
     }
 
-    /// A page that is in the clock was dropped.
+    /// Records that a page in the eviction clock was dropped.
     pub(super) fn leave(&self) {
         self.entries.set(self.entries.get() - 1);
     }
 
-    /// With faults: the page is readable from now on, and another one is not any more.
+    /// For fault injection: records the page as recently read, so that it stays readable, and expires the oldest such page.
     pub(super) fn note_recent(&self, page: &Rc<impl PooledPage + 'static>) {
         let Some(readable) = self.faults else {
             return;
@@ -270,7 +270,7 @@ impl BufferPool {
         }
     }
 
-    /// A page's bytes changed.
+    /// Updates the memory accounting for a page whose size changed from `before` to `after` bytes.
     pub(super) fn charge(&self, kind: PageKind, before: usize, after: usize, is_dirty: bool) {
         let count = |cell: &Cell<usize>| cell.set(cell.get() - before + after);
         count(&self.held[kind as usize]);
@@ -280,12 +280,12 @@ impl BufferPool {
         debug_assert!(self.dirty() <= self.bytes(), "dirty pages are in memory");
     }
 
-    /// The bytes that a page has pinned have changed.
+    /// Updates the total of pinned bytes for a page whose pinned size changed from `before` to `after`.
     pub(super) fn note_pinned(&self, before: usize, after: usize) {
         self.pinned.update(|pinned| pinned - before + after);
     }
 
-    /// A page was stored, or changed after it was.
+    /// Updates the total of dirty bytes when a page becomes dirty or clean.
     pub(super) fn note_dirty(&self, kind: PageKind, bytes: usize, is_dirty: bool) {
         if kind.is_evictable() {
             let dirty = self.dirty.get();
@@ -348,8 +348,8 @@ impl PageMiss {
         }
     }
 
-    /// [`PageMiss::fetch`] for a reader that keeps nothing between its tries. A read that has
-    /// failed stays with its page, and the next such reader takes the failure.
+    /// Polls [`PageMiss::fetch`] for a reader that keeps no state between its attempts. A failed read stays attached to its
+    /// page, and the next reader that polls gets the error.
     pub fn poll(self, waker: &Waker) -> Poll<Result<()>> {
         let failed = self
             .0
@@ -406,8 +406,8 @@ impl PageRead {
     }
 }
 
-/// Ends when the page is in memory. Fails with XX001 when its checksum is wrong and with 58030 on
-/// an I/O error. Dropping it does not stop the read.
+/// A future that completes when a page is in memory. Fails with XX001 if the page's checksum is wrong, and with 58030 on an
+/// I/O error. Dropping the future does not stop the read.
 #[derive(Clone)]
 pub struct Fetch(Rc<PageRead>);
 
@@ -432,17 +432,17 @@ impl fmt::Debug for Fetch {
     }
 }
 
-/// How far a pollable read has come that had to wait.
+/// The progress of a pollable row read, kept while it waits for a page.
 #[derive(Clone, Default, Debug)]
 pub struct PendingRead {
-    /// The version that is to be looked at next; none for the newest. Good as long as the
-    /// snapshot's history is there.
+    /// The location of the row version to examine next, or no location for the newest version. It stays valid as long as
+    /// the snapshot's history is kept.
     pub at: Location,
     fetch: Option<Fetch>,
 }
 
 impl PendingRead {
-    /// Waits for what is under way.
+    /// Polls the page read that is in progress. It is ready at once if there is none.
     pub fn poll(&mut self, waker: &Waker) -> Poll<Result<()>> {
         let Some(fetch) = &mut self.fetch else {
             return Poll::Ready(Ok(()));
@@ -463,7 +463,7 @@ impl PendingRead {
 
 #[cfg(test)]
 impl BufferPool {
-    /// For tests without a core: what is to be read is read at once.
+    /// Creates a buffer pool for tests without a core. Its page reads run synchronously.
     pub fn alone(limit: usize, faults: bool) -> Rc<BufferPool> {
         let spawn = |mut task: LocalFuture| {
             let mut context = Context::from_waker(Waker::noop());
@@ -473,7 +473,7 @@ impl BufferPool {
         BufferPool::new(limit, faults, budget, Box::new(spawn))
     }
 
-    /// The same with faults that leave so many pages readable.
+    /// Creates a buffer pool for tests in which every read is a page miss, except for the last `readable` pages read.
     pub fn forgetful(readable: usize) -> Rc<BufferPool> {
         let mut buffer_pool = BufferPool::alone(usize::MAX, true);
         Rc::get_mut(&mut buffer_pool).unwrap().faults = Some(readable);

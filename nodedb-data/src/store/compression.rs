@@ -21,12 +21,12 @@ const DELTA_ENCODED_PER_UNIT: usize = 300;
 const COMPRESSED_PER_UNIT: usize = 50;
 const DECOMPRESSED_PER_UNIT: usize = 150;
 
-/// Units for decompressing so many bytes of content.
+/// The cost in work units of decompressing content whose uncompressed size is `bytes`.
 pub fn decompress_units(bytes: usize) -> u32 {
     (bytes / DECOMPRESSED_PER_UNIT) as u32
 }
 
-/// Compresses content, and keeps the memory for it from extent to extent.
+/// Compresses the content of extents, and reuses its buffers from one extent to the next.
 pub struct Compressor {
     encoder: Encoder,
     deltas: Vec<u8>,
@@ -44,8 +44,8 @@ impl Default for Compressor {
 }
 
 impl Compressor {
-    /// The content as it is to be stored, in whole blocks; `None` when that saves none. The memory
-    /// is to be [given back](Compressor::recycle). `is_segment`: the content is versions of rows.
+    /// Compresses content into whole blocks. Returns `None` if that would not save a block. The caller should
+    /// [recycle](Compressor::recycle) the returned buffer. `is_segment` says that the content is a row log segment.
     pub async fn compress(
         &mut self,
         content: &[u8],
@@ -110,7 +110,7 @@ fn put_chunk(chunk: &[u8], encoder: &mut Encoder, out: &mut Vec<u8>) {
     out[from - LENGTH_BYTES..from].copy_from_slice(&(len as u32).to_le_bytes());
 }
 
-/// Fills `content` from what was stored of it; false when that cannot be.
+/// Decompresses `stored` into `content`. Returns false if the stored bytes are invalid.
 pub fn decompress(stored: &[u8], content: &mut [u8]) -> bool {
     let Some((len, chunks)) = stored.split_first_chunk() else {
         return false;

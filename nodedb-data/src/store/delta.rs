@@ -50,7 +50,8 @@ fn lengths(words: &[u64; WORDS]) -> (usize, usize) {
     (len, len.next_multiple_of(8) - len)
 }
 
-/// Appends the versions of a segment; false when these bytes are none.
+/// Delta-encodes the row versions of a segment and appends them to `out`. Returns false if the bytes are not valid row
+/// versions.
 pub fn delta_encode(mut segment: &[u8], out: &mut Vec<u8>) -> bool {
     let mut before = PreviousVersion::nothing();
     while !segment.is_empty() {
@@ -115,7 +116,7 @@ fn put_body(body: &[u8], before: &mut PreviousVersion, out: &mut Vec<u8>) {
     before.start = *start;
 }
 
-/// Fills a segment from what [`delta_encode`] has made of it; false when that cannot be.
+/// Decodes the output of [`delta_encode`] into `segment`. Returns false if the deltas are invalid.
 pub fn delta_decode(mut deltas: &[u8], mut segment: &mut [u8]) -> bool {
     let mut before = PreviousVersion::nothing();
     while !segment.is_empty() {

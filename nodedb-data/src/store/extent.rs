@@ -19,9 +19,9 @@ use super::file::OpenFile;
 
 /// Bytes of a block, the unit of allocation in a shard's file.
 pub const BLOCK_BYTES: usize = 8192;
-/// Largest extent, bytes: a row of the largest size with its key and header.
+/// The maximum size of an extent in bytes. It fits a row of the largest size with its key and header.
 pub const EXTENT_BYTES_MAX: usize = 1 << 20;
-/// Blocks before the first extent: the two roots.
+/// The first block that extents may use. The blocks before it hold the two roots.
 pub const FIRST_BLOCK: u32 = 2;
 /// Free runs that are looked at for a fit before the file is made longer.
 const RUNS_TRIED: usize = 64;
@@ -33,7 +33,7 @@ const BYTES_BITS: u32 = 21;
 const _: () = assert!(EXTENT_BYTES_MAX < 1 << BYTES_BITS);
 const _: () = assert!(EXTENT_BYTES_MAX / BLOCK_BYTES <= u8::MAX as usize);
 
-/// Some bytes in a shard's file.
+/// A contiguous run of blocks in a shard's file, with the length and the checksum of its content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Extent {
     pub block: u32,
@@ -42,7 +42,7 @@ pub struct Extent {
     /// Blocks that a compressed extent takes (see [`super::compression`]); 0 for one that is stored
     /// as it is.
     pub compressed: u8,
-    /// Of the stored bytes.
+    /// The CRC-32C of the stored bytes.
     pub crc: u32,
 }
 
@@ -57,7 +57,7 @@ impl Extent {
         }
     }
 
-    /// Bytes that the checksum is of: those of a compressed extent fill its blocks.
+    /// The number of stored bytes, which the checksum covers. For a compressed extent it is the full size of its blocks.
     pub fn stored_bytes(self) -> usize {
         match self.compressed {
             0 => self.bytes as usize,
@@ -65,7 +65,7 @@ impl Extent {
         }
     }
 
-    /// Whether these are its stored bytes.
+    /// Whether `bytes` match the extent's checksum.
     pub fn holds(self, bytes: &[u8]) -> bool {
         crc32c::crc32c(bytes) == self.crc
     }
@@ -77,7 +77,7 @@ impl Extent {
         out.extend_from_slice(&self.crc.to_le_bytes());
     }
 
-    /// `None` for bytes that cannot be an extent.
+    /// Decodes an extent. Returns `None` for invalid bytes.
     pub fn decode(bytes: &[u8]) -> Option<Extent> {
         let (block, rest) = bytes.split_first_chunk()?;
         let (size, rest) = rest.split_first_chunk()?;
@@ -100,7 +100,7 @@ impl Extent {
     }
 }
 
-/// Bytes of the blocks that extents take.
+/// The total size in bytes of the blocks that these extents occupy.
 pub fn bytes_of(extents: &[Extent]) -> u64 {
     let blocks = extents.iter().map(|extent| u64::from(extent.blocks()));
     blocks.sum::<u64>() * BLOCK_BYTES as u64
@@ -121,7 +121,7 @@ impl PendingFreeList {
         }
     }
 
-    /// The file; none in tests that need none.
+    /// The open file that the extents belong to. It is `None` in tests that need no file.
     pub fn file(&self) -> Option<&OpenFile> {
         self.file.as_ref()
     }
@@ -190,7 +190,7 @@ impl Default for BlockAllocator {
 }
 
 impl BlockAllocator {
-    /// The free blocks of a file in which these extents are. `None` when two of them overlap.
+    /// Creates the allocator for a file in which these extents are in use. Returns `None` if two of them overlap.
     pub fn around(mut extents: Vec<Extent>) -> Option<BlockAllocator> {
         extents.sort_unstable_by_key(|p| p.block);
         let mut map = BlockAllocator::default();
@@ -205,7 +205,7 @@ impl BlockAllocator {
         Some(map)
     }
 
-    /// Takes `count` blocks in a row. `None` when the file cannot grow any more.
+    /// Allocates `count` contiguous blocks and returns the first. Returns `None` if the file cannot grow any more.
     pub fn allocate(&mut self, count: u32) -> Option<u32> {
         assert!(count > 0, "an extent has a block");
         let fit = self
@@ -230,8 +230,8 @@ impl BlockAllocator {
         self.put_back(extent.block, extent.blocks());
     }
 
-    /// Takes the next free run at or behind a block: its first block and length. Behind all extents
-    /// comes the part of the file that was used since the start and is free now.
+    /// Takes the next run of free blocks at or after `from`, and returns its first block and its length. The last run is
+    /// the space after all extents that was used since startup and is free now.
     pub fn take_run(&mut self, from: u32) -> Option<(u32, u32)> {
         if let Some((&first, &len)) = self.free.range(from..).next() {
             self.free.remove(&first);
@@ -273,12 +273,12 @@ impl BlockAllocator {
         }
     }
 
-    /// Blocks of the file in use or free before the last one in use, the roots among them.
+    /// The number of blocks up to the end of the last extent in use, including the roots and any free blocks.
     pub fn end(&self) -> u32 {
         self.end
     }
 
-    /// Free blocks among them.
+    /// The number of free blocks before the end of the last extent in use.
     pub fn free(&self) -> u64 {
         self.free.values().map(|&len| u64::from(len)).sum()
     }

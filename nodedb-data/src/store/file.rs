@@ -29,20 +29,22 @@ const BYTES_PER_UNIT: usize = 512;
 
 /// Room is given back once so much of the file has become free: a quarter.
 const FREE_PART: u64 = 4;
-/// The same at rest, but not for fewer bytes than these.
+/// An idle shard returns free space to the file system once 1/32 of its file has been freed, but at least `FREED_BYTES_MIN`
+/// bytes.
 const FREE_PART_AT_REST: u64 = 32;
 const FREED_BYTES_MIN: u64 = 256 << 10;
 /// Shortest free run that is worth returning to the file system, in blocks. Tests return every run.
 const LONG_RUN: u32 = if cfg!(test) { 1 } else { 32 };
 
-/// Spends the units for copying and summing bytes, over as many turns as it takes.
+/// Charges the work units for copying and checksumming `bytes` bytes. Waits for the next turn if the budget is used up.
 pub async fn spend_bytes(budget: &Budget, bytes: usize) {
     if !budget.spend((bytes / BYTES_PER_UNIT) as u32 + 1) {
         budget.turn().await;
     }
 }
 
-/// The same for reading an extent.
+/// Charges the work units for reading an extent, including its decompression. Waits for the next turn if the budget is used
+/// up.
 pub async fn spend_extent(budget: &Budget, extent: Extent) {
     if extent.compressed > 0 && !budget.spend(decompress_units(extent.bytes as usize)) {
         budget.turn().await;
@@ -50,7 +52,7 @@ pub async fn spend_extent(budget: &Budget, extent: Extent) {
     spend_bytes(budget, extent.bytes as usize).await;
 }
 
-/// What is found to be wrong with a shard's file: XX001.
+/// Creates the XX001 error for damage in a shard's file.
 pub fn damaged(shard: ShardId, what: &str) -> Failure {
     Failure::new(
         SqlState::DataCorrupted,
@@ -58,7 +60,7 @@ pub fn damaged(shard: ShardId, what: &str) -> Failure {
     )
 }
 
-/// The file of a shard, to be read.
+/// A handle for reading a shard's file.
 pub struct OpenFile {
     pub shard: ShardId,
     pub io: Rc<IoHandle>,
@@ -79,7 +81,7 @@ impl OpenFile {
         Ok(self.io.close(self.file).await?)
     }
 
-    /// The blocks of the two roots as they are; shorter where the file is.
+    /// Reads the raw blocks of the two roots. A block is shorter, or empty, if the file ends early.
     pub async fn read_roots(&self) -> Result<[Vec<u8>; 2]> {
         let mut roots = [Vec::new(), Vec::new()];
         let buf = self.io.buffer(2 * BLOCK_BYTES);
@@ -93,8 +95,7 @@ impl OpenFile {
         Ok(roots)
     }
 
-    /// A buffer that begins with the content of an extent. Fails with XX001 when the extent is not
-    /// what was written.
+    /// Reads an extent into a buffer that begins with its content. Fails with XX001 if the extent is corrupt.
     pub async fn read(&self, extent: Extent) -> Result<AlignedBuf> {
         let buf = self.io.buffer(extent.blocks() as usize * BLOCK_BYTES);
         let offset = u64::from(extent.block) * BLOCK_BYTES as u64;
@@ -163,13 +164,13 @@ pub async fn open_dir(io: &IoHandle, data_dir: &Path) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Where the file of a shard is in that folder.
+/// Returns the path of a shard's file in the store folder `dir`.
 pub fn path(dir: &Path, shard: ShardId) -> PathBuf {
     dir.join(format!("shard-{:03}.data", shard.0))
 }
 
 impl StoreFile {
-    /// Makes the file of a shard that has none; its name is durable afterwards.
+    /// Creates the file for a shard that has none, and makes its directory entry durable.
     pub async fn create(io: &Rc<IoHandle>, dir: &Path, shard: ShardId) -> Result<StoreFile> {
         // A file that an earlier try made and nobody named a root in is taken over.
         let mode = OpenMode {
@@ -220,7 +221,7 @@ impl StoreFile {
         Ok(self.io.close(self.file).await?)
     }
 
-    /// See [`OpenFile::read_roots`].
+    /// Reads the raw blocks of the two roots. See [`OpenFile::read_roots`].
     pub async fn read_roots(&self) -> Result<[Vec<u8>; 2]> {
         let file = self
             .pending_free
@@ -242,7 +243,7 @@ impl StoreFile {
         written
     }
 
-    /// Enters the file in the inventory of its data directory. It must be synced and not empty.
+    /// Adds the file to the inventory of its data directory. The file must be synced and not empty.
     pub async fn add_to_inventory(&self) -> Result<(), IoError> {
         crate::inventory::add(&self.io, &self.path).await
     }
@@ -262,7 +263,7 @@ impl StoreFile {
         Ok(())
     }
 
-    /// Owns an extent that a loaded root names.
+    /// Takes ownership of an extent that the loaded checkpoint refers to.
     pub fn own(&self, extent: Extent) -> OwnedExtent {
         OwnedExtent::new(extent, &self.pending_free)
     }
@@ -273,8 +274,8 @@ impl StoreFile {
         self.pending_free.take()
     }
 
-    /// Begins a write outside of a checkpoint: takes the unused extents that such writes have made.
-    /// No root has named them, so they may be freed at once.
+    /// Begins a write outside of a checkpoint. Takes the extents that earlier writes of this kind allocated and that are
+    /// unused now. No root refers to them, so they may be freed at once.
     pub fn take_unnamed(&self) -> Vec<Extent> {
         let mut unnamed = self.unnamed.borrow_mut();
         let unnamed = unnamed.get_or_insert_default();
@@ -287,7 +288,7 @@ impl StoreFile {
         taken
     }
 
-    /// A checkpoint that took them did not end.
+    /// Returns extents to the pending-free list, because the checkpoint that took them did not complete.
     pub fn put_back(&self, extents: Vec<Extent>) {
         self.pending_free.put_back(extents);
     }
@@ -303,8 +304,8 @@ impl StoreFile {
         unused.for_each(|&p| blocks.release(p));
     }
 
-    /// Gives the room of long free runs back to the file system, once much more is free than when that was
-    /// done last. `is_at_rest`: nothing is being written that would soon use the room, so less is enough.
+    /// Returns the space of long free runs to the file system, if much more is free than after the last time. `is_at_rest`
+    /// says that no writes will reuse the space soon, which lowers the threshold.
     pub async fn give_back(&self, budget: &Budget, is_at_rest: bool) {
         let (end, free) = self.bytes();
         let free_before = self.given_back.get().min(free);
@@ -488,7 +489,7 @@ impl<'a> ExtentWriter<'a> {
         Ok(all)
     }
 
-    /// Writes what has been put. Not durable before [`StoreFile::sync`].
+    /// Writes the buffered extents to the file. They are not durable before [`StoreFile::sync`].
     pub async fn flush(&mut self) -> Result<()> {
         if self.count == 0 {
             return Ok(());
@@ -511,8 +512,8 @@ impl<'a> ExtentWriter<'a> {
         Ok(())
     }
 
-    /// Writes the pages that are not stored, and the tables of their groups: the groups with their
-    /// tables' extents.
+    /// Writes the pages that are not on disk yet, and the page tables of their groups. Returns the number of each group
+    /// with the extent of its page table.
     pub async fn put_pages<L: Pageable>(
         &mut self,
         page_table: &PageTable<L>,
@@ -576,7 +577,7 @@ impl Drop for ExtentWriter<'_> {
     }
 }
 
-/// Reads extents, each checked against its sum.
+/// Reads extents and verifies their checksums.
 pub struct ExtentReader<'a> {
     file: &'a StoreFile,
     budget: &'a Budget,
@@ -604,7 +605,7 @@ impl<'a> ExtentReader<'a> {
         }
     }
 
-    /// Ends the reading: every extent that was read is in use.
+    /// Finishes reading, and marks every extent that was read or skipped as in use.
     pub fn finish(mut self) -> Result<()> {
         self.file.occupy(std::mem::take(&mut self.seen))
     }
@@ -619,8 +620,9 @@ impl<'a> ExtentReader<'a> {
         self.seen.len()
     }
 
-    /// Keeps the extents of a table or an index that could not be loaded from being overwritten: those that were read after the
-    /// first `count`, these groups with their pages as far as they can be found, and the other extents.
+    /// Protects the extents of a table or index that failed to load from being overwritten. It protects the extents read
+    /// after the first `count`, the page groups in `groups` with as many of their pages as can be found, and the extents in
+    /// `kept`.
     pub async fn keep(
         &mut self,
         count: usize,
@@ -645,8 +647,8 @@ impl<'a> ExtentReader<'a> {
         Ok(())
     }
 
-    /// [`ExtentReader::get_pages`] for evictable pages that several tables share. Damaged ones are returned, and are
-    /// left to be read on demand, which fails only their readers.
+    /// Like [`ExtentReader::get_pages`], but for evictable pages that several tables share. It returns the extents of
+    /// damaged pages instead of failing. These pages are read on demand later, so only their readers fail.
     pub async fn get_shared_pages<L: Pageable>(
         &mut self,
         tables: &[(u32, Extent)],
@@ -658,7 +660,7 @@ impl<'a> ExtentReader<'a> {
         Ok((pages?, damaged))
     }
 
-    /// The content of an extent. Fails with XX001 when the extent is not what was written.
+    /// Reads the content of an extent. Fails with XX001 if the extent is corrupt.
     pub async fn get(&mut self, extent: Extent) -> Result<&[u8]> {
         spend_extent(self.budget, extent).await;
         self.seen.push(extent);
@@ -697,7 +699,7 @@ impl<'a> ExtentReader<'a> {
         Ok(())
     }
 
-    /// The content of several extents one after the other.
+    /// Reads several extents and concatenates their contents.
     pub async fn get_all(&mut self, extents: &[Extent]) -> Result<Vec<u8>> {
         let mut all = Vec::new();
         for &extent in extents {
@@ -706,8 +708,8 @@ impl<'a> ExtentReader<'a> {
         Ok(all)
     }
 
-    /// Loads pages from the tables of their groups: all of a kind that is never evicted, else as
-    /// many as the buffer pool has room for.
+    /// Loads the pages that these page tables list. It loads all of them if their kind is never evicted, and otherwise as
+    /// many as fit the buffer pool.
     pub async fn get_pages<L: Pageable>(
         &mut self,
         tables: &[(u32, Extent)],

@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 
 use super::page_table::GROUP;
 
-/// The bytes of a segment.
+/// The used bytes and the live bytes of one row log segment.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Fill {
     pub used: u32,
-    /// Of versions that were not released.
+    /// The bytes of row versions that have not been released.
     pub live: u32,
 }
 
@@ -28,7 +28,8 @@ struct Group {
     used: usize,
 }
 
-/// The segments of a row log. It takes memory for those that there are, give or take a group.
+/// Tracks the live bytes of each segment of a row log. It allocates memory by groups of segments, and only for groups that
+/// are in use.
 #[derive(Default)]
 pub struct Fills {
     groups: Vec<Option<Group>>,
@@ -64,7 +65,7 @@ impl Fills {
         self.live_bytes += more.live as usize;
     }
 
-    /// Takes bytes of a segment from its live ones; gives what is left of them.
+    /// Subtracts `bytes` from a segment's live bytes, and returns the live bytes that remain.
     pub fn release(&mut self, segment: u32, bytes: u32) -> u32 {
         let (group, at) = split(segment);
         let group = self.groups[group].as_mut().expect("it holds live bytes");
@@ -78,7 +79,7 @@ impl Fills {
         fill.live
     }
 
-    /// The segment is full: from now on it may be sparse.
+    /// Marks a segment as full. From now on it can be chosen for compaction if it is sparse.
     pub fn close(&mut self, segment: u32) {
         if self.get(segment).is_sparse() {
             self.sparse.insert(segment);
@@ -99,7 +100,7 @@ impl Fills {
         }
     }
 
-    /// Takes the first sparse segment but `last`, which still grows.
+    /// Takes the first sparse segment for compaction. It skips `last`, the segment that is still growing.
     pub fn take_sparse(&mut self, last: Option<u32>) -> Option<u32> {
         let mut sparse = self.sparse.iter().copied();
         let found = sparse.find(|&segment| Some(segment) != last)?;

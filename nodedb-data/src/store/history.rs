@@ -18,23 +18,24 @@ use nodedb_types::{CommitTs, Surrogate};
 use super::row_log::Location;
 use crate::chunks::Chunks;
 
-/// One applied version: what can be released once nobody reads what was before it.
+/// The history entry of one applied row version. It names the superseded version and the tombstone, which are released once
+/// no older snapshot exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The largest commit timestamp of this entry and all before it.
     pub running_max: CommitTs,
     pub surrogate: Surrogate,
-    /// The version that it superseded, if there was one.
+    /// The location of the superseded row version, or [`Location::NONE`] if there was none.
     pub older: Location,
-    /// It deleted the row.
+    /// The tombstone, if the applied version deleted the row.
     pub tombstone: Option<Box<Tombstone>>,
 }
 
-/// The end of a row.
+/// The record of a deleted row: its key and the location of the deleting version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tombstone {
     pub key: Arc<[u8]>,
-    /// The version that says so.
+    /// The location of the version that marks the row as deleted.
     pub location: Location,
 }
 
@@ -57,7 +58,7 @@ pub struct History {
 }
 
 impl History {
-    /// Snapshots below this find no history: it begins with a checkpoint.
+    /// Starts an empty history at the timestamp of a loaded checkpoint. Snapshots below `floor` cannot be read.
     pub fn begin_at(&mut self, floor: CommitTs) {
         assert_eq!(
             self.entries.len(),
@@ -67,8 +68,8 @@ impl History {
         self.floor = floor;
     }
 
-    /// Notes an applied version. The key of a row that it deleted leads to the row from here until
-    /// the entry goes.
+    /// Adds the entry for an applied row version. If the version deleted its row, the history finds that row by its key
+    /// until the entry is removed.
     pub fn push(
         &mut self,
         commit_ts: CommitTs,
@@ -92,7 +93,7 @@ impl History {
         self.entries.push(entry);
     }
 
-    /// Rows that had the key and were deleted, as far as somebody may still read them.
+    /// Returns the ids of the deleted rows with this key that a snapshot may still read.
     pub fn tombstones_of(&self, key: &[u8]) -> &[Surrogate] {
         self.tombstones.get(key).map_or(&[], Vec::as_slice)
     }
@@ -106,7 +107,7 @@ impl History {
         }
     }
 
-    /// Snapshots below this cannot be read any more.
+    /// The oldest snapshot timestamp that can still be read.
     pub fn floor(&self) -> CommitTs {
         self.floor
     }
@@ -116,12 +117,12 @@ impl History {
         self.bytes
     }
 
-    /// The same with the entries themselves.
+    /// The bytes kept for old snapshots, plus the memory of the history's entries.
     pub fn memory(&self) -> usize {
         self.bytes + self.entries.len() * size_of::<Entry>()
     }
 
-    /// The oldest entry's running maximum: what a forced trim would make the floor.
+    /// The running maximum timestamp of the oldest entry. A forced trim would raise the floor to this value.
     pub fn oldest(&self) -> Option<CommitTs> {
         self.entries.front().map(|e| e.running_max)
     }
@@ -132,7 +133,7 @@ impl History {
         Some(self.entries[last].running_max)
     }
 
-    /// Takes the oldest entry out, if no reader at or above `oldest` needs what it keeps.
+    /// Removes and returns the oldest entry, unless a snapshot at or above `oldest` needs its versions.
     pub fn pop_below(&mut self, oldest: CommitTs) -> Option<Entry> {
         if self.entries.front()?.running_max > oldest {
             return None;

@@ -33,9 +33,9 @@ use crate::row_set::BlockSet;
 /// directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IdSpace {
-    /// Ids in one id range, a power of two.
+    /// The number of ids in one id range. It is a power of two.
     pub ids_per_range: u32,
-    /// Id ranges of a collection, a power of two; at least one for each shard.
+    /// The number of id ranges of a collection. It is a power of two, and each shard has at least one range.
     pub id_ranges: u32,
 }
 
@@ -49,7 +49,7 @@ impl Default for IdSpace {
 }
 
 impl IdSpace {
-    /// Whether this many shards can share it.
+    /// Whether the id space is well-formed and divides evenly among `shards` shards.
     pub fn is_valid(&self, shards: u16) -> bool {
         self.ids_per_range.is_power_of_two()
             && self.id_ranges.is_power_of_two()
@@ -92,18 +92,18 @@ impl ShardIds {
         )
     }
 
-    /// Number of ordinals.
+    /// The number of ordinals of the shard. Ordinals number the shard's own ids from 0.
     pub fn ordinals(&self) -> u64 {
         let (id_range_bits, shard_bits) = self.bits();
         u64::from(self.space.id_ranges >> shard_bits) << id_range_bits
     }
 
-    /// Rows that can have an id: 0 names none.
+    /// The number of rows that the shard can hold. It excludes id 0, which is never used.
     pub fn capacity(&self) -> u64 {
         self.ordinals() - u64::from(self.shard.0 == 0)
     }
 
-    /// The id at an ordinal; `None` for id 0, which names no row, and behind the last ordinal.
+    /// Returns the row id of an ordinal. `None` for id 0, which is never used, and past the last ordinal.
     pub fn id(&self, ordinal: u64) -> Option<Surrogate> {
         let (id_range_bits, shard_bits) = self.bits();
         let id_range = ordinal >> id_range_bits << shard_bits | u64::from(self.shard.0);
@@ -122,7 +122,7 @@ impl ShardIds {
         is_own.then(|| before + u64::from(id & (self.space.ids_per_range - 1)))
     }
 
-    /// Whether the ids of [`CHUNK_IDS`] ordinals, counted from the first, are neighbours.
+    /// Whether each aligned chunk of [`CHUNK_IDS`] ordinals maps to consecutive ids.
     pub fn has_whole_chunks(&self) -> bool {
         self.space.ids_per_range.is_multiple_of(CHUNK_IDS)
     }
@@ -133,7 +133,7 @@ impl ShardIds {
     }
 }
 
-/// Neighbouring ids of one id range, at least one.
+/// A non-empty run of consecutive row ids within one id range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IdRun {
     first: Surrogate,
@@ -146,7 +146,7 @@ impl IdRun {
         IdRun { first, more: 0 }
     }
 
-    /// An id and so many behind it, all of one id range.
+    /// Creates the run of `first` and the `more` ids after it. All must be in one id range.
     pub fn new(first: Surrogate, more: u16) -> IdRun {
         assert!(
             (first.get() as u16).checked_add(more).is_some(),
@@ -173,7 +173,7 @@ impl IdRun {
         self.first.block()
     }
 
-    /// The ids within their block.
+    /// The low 16 bits of the run's ids, which are their positions within their block.
     pub fn lows(self) -> RangeInclusive<u16> {
         let low = self.first.get() as u16;
         low..=low + self.more
@@ -183,14 +183,14 @@ impl IdRun {
         BlockSet::range(*self.lows().start(), *self.lows().end())
     }
 
-    /// The ids at these positions; `None` when there are none.
+    /// Returns the part of the run at the positions `ids`, or `None` if that part is empty.
     pub fn part(self, ids: Range<usize>) -> Option<IdRun> {
         let more = ids.end.min(self.len()).checked_sub(ids.start + 1)?;
         let first = Surrogate::new(self.first.get() + ids.start as u32)?;
         Some(IdRun::new(first, more as u16))
     }
 
-    /// Adds an id if it is the next one of the id range.
+    /// Appends `id` if it directly follows the run in the same id range. Returns whether it was appended.
     pub fn extend(&mut self, id: Surrogate, share: ShardIds) -> bool {
         let is_next = u64::from(id.get()) == u64::from(self.first.get()) + self.len() as u64;
         let begins_id_range = id
@@ -201,7 +201,7 @@ impl IdRun {
     }
 }
 
-/// The cursor of one collection on one shard.
+/// Allocates the row ids of one collection on one shard, by moving a cursor through the ordinals.
 #[derive(Clone, Copy, Debug)]
 pub struct IdAllocator {
     pub share: ShardIds,
@@ -220,20 +220,20 @@ impl IdAllocator {
         }
     }
 
-    /// The cursor as a checkpoint left it; ordinals from `end` on are free. False when the shard
-    /// has fewer ordinals.
+    /// Restores the cursor from a checkpoint. Ordinals from `end` on are free. Returns false if `next` or `end` exceeds the
+    /// shard's ordinals.
     pub fn restore(&mut self, next: u64, end: u64) -> bool {
         self.next = next;
         self.grow_to(next.max(end));
         next.max(end) <= self.share.ordinals()
     }
 
-    /// What [`IdAllocator::restore`] needs.
+    /// The position of the cursor, to be saved for [`IdAllocator::restore`].
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// The log gives this id to a new row.
+    /// Moves the cursor past an id that a log record assigns to a new row.
     pub fn observe(&mut self, surrogate: Surrogate) {
         if let Some(ordinal) = self.share.ordinal(surrogate) {
             debug_assert_eq!(
@@ -251,8 +251,8 @@ impl IdAllocator {
         self.end = self.end.max(whole.min(self.share.ordinals()));
     }
 
-    /// The ordinals to look at next, all of one chunk. `used` ids of the shard are in use, fewer
-    /// than its capacity.
+    /// Returns the next ordinals to search for a free id, all in one chunk. `used` is the number of the shard's ids in use,
+    /// and must be below its capacity.
     pub fn candidates(&mut self, used: u64) -> Range<u64> {
         assert!(used < self.share.capacity(), "the caller refuses the row");
         if self.next >= self.end {
@@ -267,14 +267,13 @@ impl IdAllocator {
         self.next..self.end.min((self.next / chunk + 1) * chunk)
     }
 
-    /// The ordinals behind the one that was given last, as far as they are of its chunk and its id
-    /// range.
+    /// Returns the ordinals that follow the last allocated ordinal within its chunk and its id range.
     pub fn following(&self) -> Range<u64> {
         let together = u64::from(CHUNK_IDS).min(self.share.ids_per_range());
         self.next..self.end.min(self.next.next_multiple_of(together))
     }
 
-    /// What is below this ordinal is in use now, or was passed over.
+    /// Moves the cursor to `ordinal`. The ordinals below it are now in use or were skipped.
     pub fn advance(&mut self, ordinal: u64) {
         debug_assert!(
             ordinal <= self.end,

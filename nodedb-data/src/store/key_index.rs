@@ -50,7 +50,7 @@ impl KeyIndex {
         KeyIndex::at(root, 0)
     }
 
-    /// The index in pages that are there already.
+    /// Opens a key index in existing pages, given its root page and its number of keys.
     pub fn at(root: PageId, len: usize) -> KeyIndex {
         KeyIndex {
             root,
@@ -59,7 +59,7 @@ impl KeyIndex {
         }
     }
 
-    /// The root and the number of keys: what [`KeyIndex::at`] needs.
+    /// Returns the root page and the number of keys, from which [`KeyIndex::at`] reopens the index.
     pub fn parts(&self) -> (PageId, usize) {
         (self.root, self.len)
     }
@@ -116,7 +116,7 @@ impl KeyIndex {
         Ok((finger.leaf, node::search(&page, key), node::count(&page)))
     }
 
-    /// Adds the key or replaces its value; gives the value that was there.
+    /// Inserts a key or replaces its value. Returns the previous value, if any.
     pub fn insert(
         &mut self,
         store: &mut PageStore,
@@ -148,7 +148,8 @@ impl KeyIndex {
         }
     }
 
-    /// Adds the first of some new keys, and those that follow it directly in its leaf. Returns how many these are.
+    /// Inserts a prefix of `entries`, whose keys must be new: the first entry, and the entries that directly follow it in
+    /// the same leaf. Returns the number inserted.
     pub fn insert_some(
         &mut self,
         store: &mut PageStore,
@@ -205,8 +206,8 @@ impl KeyIndex {
         }
     }
 
-    /// Removes the first of some entries that are there, and those that follow it directly in its leaf. Returns how
-    /// many these are.
+    /// Removes a prefix of `entries`, which must exist: the first entry, and the entries that directly follow it in the
+    /// same leaf. Returns the number removed.
     pub fn remove_some<K: AsRef<[u8]>>(
         &mut self,
         store: &mut PageStore,
@@ -236,7 +237,7 @@ impl KeyIndex {
         Ok(done)
     }
 
-    /// Removes the key; gives its value.
+    /// Removes a key and returns its value, or `None` if the key is absent.
     pub fn remove(&mut self, store: &mut PageStore, key: &[u8]) -> Result<Option<u32>, PageMiss> {
         let (leaf, place, cells) = self.place(store, key)?;
         let Ok(slot) = place else {
@@ -278,8 +279,8 @@ impl KeyIndex {
         Ok(Some(before))
     }
 
-    /// Up to `max` entries from `from` on in ascending order, or from `from` downwards, appended
-    /// to `out`. Fewer only when there are no more.
+    /// Appends up to `max` entries to `out`, starting at `from`, in ascending or descending key order. It appends fewer
+    /// only at the end of the index.
     pub fn scan(
         &self,
         store: &PageStore,

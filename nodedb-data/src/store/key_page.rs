@@ -14,19 +14,19 @@ use super::buffer_pool::{BufferPool, PageKind, PageMiss};
 use super::extent::BLOCK_BYTES;
 use super::page_table::{PageTable, Pageable};
 
-/// Bytes of a page at the most: several keys of the longest kind fit.
+/// The maximum size of a page, in bytes. It holds several keys of the maximum length.
 pub const PAGE_BYTES: usize = 8192;
-/// Bytes of a page at the least. Most tables have few rows on a shard, or none.
+/// The minimum size of a page, in bytes. It is small because most tables have few or no rows on a shard.
 pub const PAGE_BYTES_MIN: usize = 64;
 
 const _: () = assert!(PAGE_BYTES == BLOCK_BYTES);
 const _: () = assert!(PAGE_BYTES.is_power_of_two() && PAGE_BYTES_MIN.is_power_of_two());
 
-/// Names a page within its store. Given again after the page was freed.
+/// The id of a page within its store. It is reused after the page is freed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct PageId(pub u32);
 
-/// One page's bytes, a power of two. The first four are not the owner's: they are zero.
+/// The bytes of one page. The length is a power of two. The first four bytes are reserved and zero.
 pub type Page = [u8];
 
 fn is_page_size(bytes: usize) -> bool {
@@ -51,7 +51,7 @@ impl Pageable for Box<Page> {
 #[derive(Clone)]
 pub struct KeyPagesSnapshot(pub(crate) PageTable<Box<Page>>);
 
-/// Pages of one owner.
+/// The pages of one key index, addressed by id.
 pub struct PageStore {
     pages: PageTable<Box<Page>>,
     free: Vec<PageId>,
@@ -68,7 +68,7 @@ impl PageStore {
         }
     }
 
-    /// The store whose pages these were.
+    /// Restores a page store from a snapshot, with the same page ids.
     pub fn from_snapshot(snapshot: KeyPagesSnapshot) -> PageStore {
         let pages = snapshot.0;
         let next = pages.numbers().last().map_or(0, |id| id + 1);
@@ -80,12 +80,12 @@ impl PageStore {
         }
     }
 
-    /// The pages as they are now; those of the store go on changing.
+    /// Takes a copy-on-write snapshot of the pages. Later changes of the store do not affect it.
     pub fn snapshot(&self) -> KeyPagesSnapshot {
         KeyPagesSnapshot(self.pages.clone())
     }
 
-    /// A page of so many zeros.
+    /// Allocates a zeroed page of `bytes` bytes and returns its id.
     pub fn allocate(&mut self, bytes: usize) -> PageId {
         assert!(is_page_size(bytes), "a reader accepts the page's size");
         let id = self.free.pop().unwrap_or_else(|| {
@@ -98,14 +98,14 @@ impl PageStore {
         id
     }
 
-    /// Gives the page back. Its id may be given again.
+    /// Frees a page. Its id may be reused.
     pub fn release(&mut self, id: PageId) {
         assert!(self.pages.contains(id.0), "a page is freed once");
         self.pages.remove(id.0);
         self.free.push(id);
     }
 
-    /// Gives up to `max` pages back, the one that is kept aside; false when there were none.
+    /// Frees up to `max` pages other than `kept`. Returns false if there were none to free.
     pub fn release_some(&mut self, kept: PageId, max: usize) -> bool {
         let others = self.pages.numbers().filter(|id| *id != kept.0);
         let gone: Vec<u32> = others.take(max).collect();
@@ -115,7 +115,7 @@ impl PageStore {
         !gone.is_empty()
     }
 
-    /// False for an id that names no page.
+    /// Whether the store has a page with this id.
     pub fn holds(&self, id: PageId) -> bool {
         self.pages.contains(id.0)
     }
@@ -124,14 +124,14 @@ impl PageStore {
         Ok(Ref::map(self.pages.read(id.0)?, |page| &**page))
     }
 
-    /// Puts another page in the place of one that was read in this turn.
+    /// Replaces the page `id`, which must have been read in this turn.
     pub fn replace(&mut self, id: PageId, page: Box<Page>) {
         assert!(is_page_size(page.len()), "a reader accepts the page's size");
         *self.pages.change(id.0) = page;
         self.pages.recharge(id.0);
     }
 
-    /// The page to be changed. It must have been read, or made, in this turn.
+    /// Borrows a page mutably. The page must have been read or allocated in this turn.
     pub fn change(&mut self, id: PageId) -> RefMut<'_, Page> {
         RefMut::map(self.pages.change(id.0), |page| &mut **page)
     }

@@ -28,7 +28,7 @@ const CHUNK_MIN: usize = 8;
 #[derive(Clone, Default)]
 pub struct Chunk {
     locations: Vec<Location>,
-    /// Those that are not [`Location::NONE`].
+    /// The number of the chunk's locations that are not [`Location::NONE`].
     used: usize,
 }
 
@@ -93,7 +93,7 @@ pub struct LocationTable {
     used: u64,
 }
 
-/// Keeps the chunk that it found the last row in.
+/// Looks up row locations, and caches the chunk of the last lookup.
 pub struct Finder<'a> {
     table: &'a LocationTable,
     /// The ids whose locations stand in the chunk, in order and from its first slot on.
@@ -102,7 +102,7 @@ pub struct Finder<'a> {
 }
 
 impl Finder<'_> {
-    /// As [`LocationTable::get`].
+    /// Returns the location of a row's newest version, like [`LocationTable::get`].
     #[inline(always)]
     pub fn get(&mut self, surrogate: Surrogate) -> Location {
         let id = surrogate.get();
@@ -129,7 +129,7 @@ impl LocationTable {
         LocationTable::from_snapshot(PageTable::new(buffer_pool, PageKind::Locations), share)
     }
 
-    /// The table with these chunks.
+    /// Restores a location table from a snapshot of its chunks.
     pub fn from_snapshot(chunks: PageTable<Chunk>, share: ShardIds) -> LocationTable {
         let used = chunks.iter_from(0).map(|(_, chunk)| chunk.used as u64);
         LocationTable {
@@ -139,12 +139,12 @@ impl LocationTable {
         }
     }
 
-    /// The chunks as they are now; those of the table go on changing.
+    /// Takes a copy-on-write snapshot of the chunks. Later changes of the table do not affect it.
     pub fn snapshot(&self) -> PageTable<Chunk> {
         self.chunks.clone()
     }
 
-    /// Ids that name a version.
+    /// The number of row ids in use, which are the ids that have a location.
     pub fn used(&self) -> u64 {
         self.used
     }
@@ -161,7 +161,7 @@ impl LocationTable {
         found.unwrap_or(Location::NONE)
     }
 
-    /// For many rows whose ids are near to one another.
+    /// Returns a [`Finder`], which speeds up many lookups of nearby row ids.
     pub fn finder(&self) -> Finder<'_> {
         Finder {
             table: self,
@@ -174,7 +174,8 @@ impl LocationTable {
         self.set_all([(surrogate, location)]);
     }
 
-    /// Sets the locations of rows, of which neighbours are mostly in one chunk. Returns how many had one before.
+    /// Sets the locations of several rows. It is fastest if consecutive rows are in one chunk. Returns how many of the rows
+    /// already had a location.
     pub fn set_all(&mut self, rows: impl IntoIterator<Item = (Surrogate, Location)>) -> usize {
         let share = self.share;
         let placed = |(surrogate, location)| {
@@ -220,7 +221,7 @@ impl LocationTable {
         }
     }
 
-    /// How many of these ordinals, which are of one chunk, name no version from the first one on.
+    /// Counts the consecutive unused ordinals at the start of `ordinals`. The range must lie in one chunk.
     pub fn free_from(&self, ordinals: Range<u64>) -> u64 {
         debug_assert!(are_in_one_chunk(&ordinals), "only one chunk is searched");
         let Some(chunk) = self.chunks.peek(split(ordinals.start).0) else {
@@ -230,7 +231,7 @@ impl LocationTable {
         free.count() as u64
     }
 
-    /// The first of these ordinals, which are of one chunk, whose id names no version.
+    /// Returns the first unused ordinal in `ordinals`. The range must lie in one chunk.
     pub fn first_free(&self, ordinals: Range<u64>) -> Option<u64> {
         debug_assert!(are_in_one_chunk(&ordinals), "only one chunk is searched");
         let mut ordinals = ordinals;
@@ -244,7 +245,7 @@ impl LocationTable {
         ordinals.find(|&ordinal| chunk.get(split(ordinal).1).is_none())
     }
 
-    /// How many of these ordinals have ids that name versions.
+    /// Counts the ordinals in the range whose ids are in use.
     pub fn used_in(&self, ordinals: Range<u64>) -> u64 {
         let (mut used, mut from) = (0, ordinals.start);
         while from < ordinals.end {
@@ -263,7 +264,7 @@ impl LocationTable {
         used
     }
 
-    /// The end of the ordinals whose ids name versions.
+    /// Returns the ordinal after the highest one in use, or 0 if the table is empty.
     pub fn end(&self) -> u64 {
         let Some(number) = self.chunks.numbers().last() else {
             return 0;
@@ -273,8 +274,8 @@ impl LocationTable {
         u64::from(number) * u64::from(CHUNK_IDS) + last.map_or(0, |slot| slot as u64 + 1)
     }
 
-    /// Takes out at most `max` versions of the lowest ids, and their chunk with the last of them;
-    /// `None` when there is no chunk.
+    /// Removes and returns up to `max` locations of the lowest ids, and frees their chunk once it is empty. Returns `None`
+    /// if no chunk is left.
     pub fn take_some(&mut self, max: usize) -> Option<Vec<Location>> {
         let number = self.chunks.numbers().next()?;
         let mut chunk = self.chunks.change(number);
@@ -290,8 +291,8 @@ impl LocationTable {
         Some(taken)
     }
 
-    /// Shows `visit` every id that names a version, with it, from an ordinal on, until it says no.
-    /// Gives the ordinal behind that one, or `None` at the end.
+    /// Calls `visit` with each used id and its location, starting at the ordinal `from`, until `visit` returns false.
+    /// Returns the ordinal to resume at, or `None` at the end of the table.
     pub fn walk(
         &self,
         from: u64,

@@ -23,7 +23,7 @@ use super::key_page::{PAGE_BYTES, PAGE_BYTES_MIN, Page};
 const SLOTS_AT: usize = 16;
 const CELL_HEADER: usize = 6;
 
-/// Largest key that fits several times.
+/// The maximum length of a key, in bytes. Several keys of this length fit into a page.
 pub const KEY_MAX: usize = nodedb_types::limits::KEY_BYTES_MAX;
 
 const _: () = assert!((KEY_MAX + CELL_HEADER + 2) * 4 <= PAGE_BYTES - SLOTS_AT);
@@ -42,14 +42,14 @@ fn get_u32(page: &Page, at: usize) -> u32 {
     u32::from_le_bytes(page[at..at + 4].try_into().expect("four bytes"))
 }
 
-/// The smallest page: a leaf without cells.
+/// Creates an empty leaf page of the minimum size.
 pub fn empty() -> Box<Page> {
     let mut page: Box<Page> = vec![0; PAGE_BYTES_MIN].into();
     init(&mut page, 0, 0);
     page
 }
 
-/// The same cells in a page of twice the size; `None` for one of the largest.
+/// Copies a page's cells into a new page of twice the size. Returns `None` if the page already has the maximum size.
 pub fn enlarged(page: &Page) -> Option<Box<Page>> {
     if page.len() >= PAGE_BYTES {
         return None;
@@ -60,7 +60,7 @@ pub fn enlarged(page: &Page) -> Option<Box<Page>> {
     Some(larger)
 }
 
-/// Makes an empty page of a level.
+/// Initializes `page` as an empty page at the tree level `level`.
 pub fn init(page: &mut Page, level: u8, first_child: u32) {
     page.fill(0);
     page[4] = level;
@@ -118,7 +118,7 @@ pub fn compare(mut a: &[u8], mut b: &[u8]) -> std::cmp::Ordering {
     a.iter().cmp(b)
 }
 
-/// The slot of the key, or where it would stand.
+/// Searches a page for a key. Returns `Ok` with its slot, or `Err` with the slot at which to insert it.
 pub fn search(page: &Page, wanted: &[u8]) -> Result<usize, usize> {
     let (mut low, mut high) = (0, count(page));
     // New keys often ascend.
@@ -140,7 +140,7 @@ pub fn search(page: &Page, wanted: &[u8]) -> Result<usize, usize> {
     Err(low)
 }
 
-/// The child of an inner page to follow for a key: 0 is the first child, n the one of cell n - 1.
+/// Returns which child of an inner page to follow for a key: 0 for the first child, and n for the child of cell n - 1.
 pub fn child_slot(page: &Page, wanted: &[u8]) -> usize {
     match search(page, wanted) {
         Ok(slot) => slot + 1,
@@ -229,8 +229,8 @@ pub fn split_off(page: &mut Page, from: usize, right: &mut Page) {
     remove_all(page, from..cells);
 }
 
-/// Where to split a full page so that both halves hold about as many bytes. A page that grows at
-/// its end keeps nearly all, so that ascending keys fill their pages.
+/// Returns the slot at which to split a full page into halves of about equal bytes. For an insert at the end, the left page
+/// keeps nearly all cells, so that ascending keys fill their pages.
 pub fn split_point(page: &Page, inserting_at: usize) -> usize {
     let cells = count(page);
     assert!(cells >= 2, "a full page has several cells");

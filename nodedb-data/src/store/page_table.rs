@@ -19,29 +19,29 @@ use std::rc::Rc;
 use super::buffer_pool::{BufferPool, PageKind, PageMiss, PageRead, PooledPage};
 use super::extent::{Extent, OwnedExtent, PendingFreeList};
 
-/// Pages of a group: their table fits a block.
+/// The number of pages in a group. The table of their entries fits into one block.
 pub const GROUP: usize = 512;
 /// Bytes of a page's entry in its group's table.
 pub const ENTRY_BYTES: usize = Extent::ENCODED + 4;
 
 const _: () = assert!(GROUP * ENTRY_BYTES <= super::extent::BLOCK_BYTES);
 
-/// A block of bytes.
+/// The content of a page, which can be written to disk as bytes and read back.
 pub trait Pageable: Clone + 'static {
-    /// What is written of it are versions of rows.
+    /// Whether pages of this type are segments of the row log, which hold row versions.
     const IS_SEGMENT: bool = false;
 
-    /// Appends what is written: not nothing, at most [`super::extent::EXTENT_BYTES_MAX`].
+    /// Appends the page's on-disk form to `out`. It must have from 1 to [`super::extent::EXTENT_BYTES_MAX`] bytes.
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// What was written; `None` when it cannot have been.
+    /// Decodes a page from its on-disk form. Returns `None` if the bytes are invalid.
     fn of_bytes(bytes: &[u8]) -> Option<Self>;
 
-    /// Bytes of memory.
+    /// The memory that the page uses, in bytes.
     fn memory(&self) -> usize;
 }
 
-/// Where a group's table is stored, if it is.
+/// The extent that stores the table of a page group, if the table is on disk.
 #[derive(Default)]
 pub struct GroupExtent(RefCell<Option<OwnedExtent>>);
 
@@ -80,7 +80,7 @@ pub struct PageFrame<L> {
 }
 
 impl<L> PageFrame<L> {
-    /// Where it is stored.
+    /// The extent that stores the page on disk, or `None` if the page is dirty.
     pub fn extent(&self) -> Option<Extent> {
         self.stored.borrow().as_ref().map(OwnedExtent::extent)
     }
@@ -89,7 +89,7 @@ impl<L> PageFrame<L> {
         self.stored.borrow().is_some()
     }
 
-    /// It was written as it is.
+    /// Marks the page as clean: its current content has been written to the extent `stored`.
     pub fn set_stored(&self, stored: OwnedExtent) {
         if self.stored.replace(Some(stored)).is_none() {
             let buffer_pool = &self.buffer_pool;
@@ -181,7 +181,7 @@ impl<L: Pageable> PageFrame<L> {
         self.buffer_pool.note_recent(self);
     }
 
-    /// Appends what is to be written of a page that is not stored.
+    /// Appends the on-disk form of a dirty page to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let content = self.content.borrow();
         let page = content.as_ref();
@@ -269,7 +269,7 @@ impl<L> Drop for PageFrame<L> {
     }
 }
 
-/// A run of pages and where their table is stored.
+/// A group of consecutively numbered pages, with the extent that stores the table of their entries.
 pub struct Group<L> {
     entries: Vec<Option<PageEntry<L>>>,
     pub mark: GroupExtent,
@@ -290,7 +290,7 @@ impl<L> Clone for PageEntry<L> {
 }
 
 impl<L> Group<L> {
-    /// The entries of the group up to the last page, with the notes.
+    /// Iterates over the group's entries up to its last page. Each is a page with its note, or `None` for a gap.
     pub fn entries(&self) -> impl Iterator<Item = Option<(&Rc<PageFrame<L>>, u32)>> {
         let last = self.entries.iter().rposition(Option::is_some);
         let used = &self.entries[..last.map_or(0, |l| l + 1)];
@@ -315,7 +315,7 @@ impl<L> Clone for PageTable<L> {
     }
 }
 
-/// An entry of a group as it is loaded: the page and its note, if there is one.
+/// One loaded entry of a page group: the page and its note, or `None` if there is no page with that number.
 pub type LoadedEntry<L> = Option<(Rc<PageFrame<L>>, u32)>;
 
 fn split(number: u32) -> (usize, usize) {
@@ -340,17 +340,17 @@ impl<L> PageTable<L> {
         self.entry(number).is_some()
     }
 
-    /// The note of a page: a number that its structure keeps with it.
+    /// Returns a page's note, which is a number that the owning structure stores with the page.
     pub fn note(&self, number: u32) -> Option<u32> {
         Some(self.entry(number)?.note)
     }
 
-    /// Where a page is stored.
+    /// Returns the extent that stores a page on disk, or `None` if the page is dirty or does not exist.
     pub fn extent(&self, number: u32) -> Option<Extent> {
         self.entry(number)?.frame.extent()
     }
 
-    /// Groups that have pages, by number.
+    /// Iterates over the non-empty page groups with their numbers, in ascending order.
     pub fn groups(&self) -> impl Iterator<Item = (u32, &Rc<Group<L>>)> {
         let numbered = self.groups.iter().enumerate();
         numbered.filter_map(|(n, group)| Some((n as u32, group.as_ref()?)))
@@ -398,7 +398,7 @@ impl<L> PageTable<L> {
         &mut group.entries[at]
     }
 
-    /// Takes a page out, and its group when that was the last one in it.
+    /// Removes a page. Its group is removed too if it becomes empty.
     pub fn remove(&mut self, number: u32) {
         *self.entry_mut(number) = None;
         let (group, _) = split(number);
@@ -419,18 +419,18 @@ impl<L> PageTable<L> {
 }
 
 impl<L: Pageable> PageTable<L> {
-    /// An existing page, or a page miss.
+    /// Borrows a page, which must exist. Fails with a page miss if it is not in memory.
     pub fn read(&self, number: u32) -> Result<Ref<'_, L>, PageMiss> {
         let entry = self.entry(number);
         entry.expect("a page in use exists").frame.read()
     }
 
-    /// A page, if it is there and in memory; faults do not hide it.
+    /// Borrows a page if it exists and is in memory. Injected faults do not affect this call.
     pub fn peek(&self, number: u32) -> Option<Ref<'_, L>> {
         self.entry(number)?.frame.peek()
     }
 
-    /// The pages from a number on, ascending. Only for a kind that is never evicted.
+    /// Iterates over the pages from number `from` on, in ascending order. Panics if pages of this kind can be evicted.
     pub fn iter_from(&self, from: u32) -> impl Iterator<Item = (u32, Ref<'_, L>)> {
         assert!(
             !self.kind.is_evictable(),
@@ -442,14 +442,14 @@ impl<L: Pageable> PageTable<L> {
         })
     }
 
-    /// Puts a new page.
+    /// Inserts a new page with its note under `number`.
     pub fn put(&mut self, number: u32, page: L, note: u32) {
         let frame = PageFrame::new(Some(page), None, &self.buffer_pool, self.kind);
         *self.entry_mut(number) = Some(PageEntry { frame, note });
     }
 
-    /// A page in memory, to be changed. One that changes its size is to be
-    /// [charged](PageTable::recharge) afterwards.
+    /// Borrows a page mutably. It must be in memory. If its size changes, the caller must [recharge](PageTable::recharge)
+    /// it afterwards.
     pub fn change(&mut self, number: u32) -> RefMut<'_, L> {
         let entry = self
             .entry_mut(number)
@@ -468,7 +468,7 @@ impl<L: Pageable> PageTable<L> {
         })
     }
 
-    /// Replaces a page in memory by another form that is encoded as the same bytes.
+    /// Replaces a page in memory with another representation that encodes to the same bytes.
     pub fn convert(&self, number: u32, page: L) {
         let frame = &self.entry(number).expect("a page in use exists").frame;
         debug_assert!(
@@ -485,25 +485,25 @@ impl<L: Pageable> PageTable<L> {
             .is_some_and(|entry| entry.frame.set_pinned(is_pinned))
     }
 
-    /// Charges a page in memory as it is now.
+    /// Updates the memory that the buffer pool counts for a page to the page's current size.
     pub fn recharge(&self, number: u32) {
         let entry = self.entry(number).expect("a page in use exists");
         let memory = entry.frame.peek().map(|page| page.memory());
         entry.frame.charge(memory.unwrap_or(0));
     }
 
-    /// Whether a page's content is wanted when a start finds it.
+    /// Whether the buffer pool has room to keep another page of this table in memory at startup.
     pub fn wants(&self) -> bool {
         self.buffer_pool.has_room(self.kind)
     }
 
-    /// A page as a checkpoint left it, to be put with its group. Without its content it is read on
-    /// demand.
+    /// Creates the frame of a page that a checkpoint has stored, for [`PageTable::restore`]. If `page` is `None`, the
+    /// content is read on demand.
     pub fn stored(&self, page: Option<L>, stored: OwnedExtent) -> Rc<PageFrame<L>> {
         PageFrame::new(page, Some(stored), &self.buffer_pool, self.kind)
     }
 
-    /// Puts a group as a checkpoint left it, with its table's extent and its entries.
+    /// Restores a page group from a checkpoint, given the extent of its table and its entries.
     pub fn restore(&mut self, number: u32, table: OwnedExtent, loaded: Vec<LoadedEntry<L>>) {
         assert!(loaded.len() <= GROUP, "the table's length was checked");
         let entries = loaded.into_iter();
@@ -526,7 +526,7 @@ impl<L: Pageable> PageTable<L> {
 pub mod tests {
     use super::*;
 
-    /// Of a page: two of them are more than is kept whatever the limit.
+    /// The size of a test page. Two such pages exceed the minimum that the buffer pool keeps under any limit.
     pub const BYTES: usize = 600 << 10;
 
     impl Pageable for u32 {

@@ -48,7 +48,7 @@ use super::page_table::{PageTable, Pageable};
 
 /// Bytes after which a segment is full. A longer version makes it longer.
 const SEGMENT_BYTES: usize = 64 << 10;
-/// Whole words of 8 bytes, see [`super::delta`].
+/// The size of a row version's header, in bytes. It is a multiple of 8; see [`super::delta`].
 pub(super) const HEADER_BYTES: usize = 56;
 const DELETED: u8 = 1;
 /// Bytes that a [`Reader`] has the processor load ahead for each version, at the most.
@@ -60,9 +60,10 @@ const VERSION_BYTES_MAX: usize =
 
 const _: () = assert!(VERSION_BYTES_MAX <= EXTENT_BYTES_MAX);
 
-/// Where a version stands, in 64 bits: from the top the number of its segment plus 1 (34), whether
-/// the version says that its row is deleted (1), its offset in the segment (13) and its length
-/// (16), both in units of 8 bytes. Zero is nowhere.
+/// The location of a row version in the row log, packed into 64 bits. Zero means no location.
+///
+/// The fields, from the highest bit: the segment number plus 1 (34 bits), a flag for a deleted row (1 bit), the offset in
+/// the segment (13 bits) and the length (16 bits). Offset and length are in units of 8 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Location(pub u64);
 
@@ -79,8 +80,8 @@ const _: () = assert!(64 - SEGMENT_SHIFT > 32);
 
 impl Location {
     pub const NONE: Location = Location(0);
-    /// In no segment but in the table's columns, where the row's id leads to it: see
-    /// [`super::columns`].
+    /// The location of a row that is in the table's columnar storage instead of a segment. The row is found there by its
+    /// id; see [`super::columns`].
     pub const COLUMNS: Location = Location(1 << 63);
 
     pub fn is_none(self) -> bool {
@@ -100,12 +101,13 @@ impl Location {
         Location(segment | deleted | (offset << LENGTH_BITS) | len)
     }
 
-    /// A location as a checkpoint has it.
+    /// Decodes a location from the 8 little-endian bytes that a checkpoint stores.
     pub fn from_bytes(bytes: [u8; 8]) -> Location {
         Location(u64::from_le_bytes(bytes))
     }
 
-    /// `None` for nowhere, and for what no location is.
+    /// Returns the number of the version's segment. `None` for [`Location::NONE`] and for other values that name no
+    /// segment.
     pub fn segment(self) -> Option<u32> {
         u32::try_from((self.0 >> SEGMENT_SHIFT).checked_sub(1)?).ok()
     }
@@ -114,23 +116,23 @@ impl Location {
         (self.0 >> LENGTH_BITS) as usize % (1 << OFFSET_BITS) * 8
     }
 
-    /// Bytes that the version takes in the log; 0 for nowhere.
+    /// The size of the version in the row log, in bytes. It is 0 for [`Location::NONE`].
     pub fn bytes(self) -> usize {
         self.0 as usize % (1 << LENGTH_BITS) * 8
     }
 
-    /// Whether both stand in one segment. The other one is somewhere.
+    /// Whether both locations are in the same segment. `other` must not be [`Location::NONE`].
     pub fn is_beside(self, other: Location) -> bool {
         self.0 >> SEGMENT_SHIFT == other.0 >> SEGMENT_SHIFT
     }
 
-    /// The version that stands there deletes its row.
+    /// Whether the version at this location is a tombstone, which deletes its row.
     pub fn is_deletion(self) -> bool {
         self.0 & (1 << DELETED_BIT) != 0
     }
 }
 
-/// One version of a row, as it stands in the log or is to be appended.
+/// One version of a row, read from the row log or about to be appended to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Version<'a> {
     pub commit_ts: CommitTs,
@@ -145,7 +147,7 @@ pub struct Version<'a> {
     pub deleted: bool,
     /// Canonical key bytes.
     pub key: &'a [u8],
-    /// Encoded by `nodedb_types::row`.
+    /// The row's values, encoded by `nodedb_types::row`.
     pub row: &'a [u8],
 }
 
@@ -206,7 +208,7 @@ impl<'a> Version<'a> {
     }
 }
 
-/// A run of versions.
+/// A segment of the row log: the bytes of consecutive row versions.
 #[derive(Clone)]
 pub struct Segment(Vec<u8>);
 
@@ -251,7 +253,7 @@ impl Pageable for Segment {
     }
 }
 
-/// A version in the log that is in memory.
+/// A borrowed row version whose segment is in memory.
 pub struct VersionRef<'a>(Ref<'a, [u8]>);
 
 impl VersionRef<'_> {
@@ -260,14 +262,14 @@ impl VersionRef<'_> {
     }
 }
 
-/// Reads versions that mostly stand near to one another: keeps the segment of the last one.
+/// Reads row versions and caches the last segment, which speeds up reads of nearby versions.
 pub struct Reader<'a> {
     log: &'a RowLog,
     segment: Option<(u32, Ref<'a, Segment>)>,
 }
 
 impl Reader<'_> {
-    /// As [`RowLog::read`].
+    /// Reads the row version at a location, like [`RowLog::read`].
     #[inline(always)]
     pub fn read(&mut self, location: Location) -> Result<Version<'_>, PageMiss> {
         let number = segment_of(location);
@@ -291,7 +293,7 @@ pub struct RowLog {
     unused: Rc<pieces::Unused>,
 }
 
-/// A version as compaction finds it.
+/// The location, collection and row id of a version that compaction finds in a segment.
 pub struct VersionInfo {
     pub location: Location,
     pub collection: CollectionId,
@@ -303,8 +305,8 @@ impl RowLog {
         RowLog::from_snapshot(PageTable::new(buffer_pool, PageKind::Rows), 0)
     }
 
-    /// The log with these segments, of which what is current is live. `next`: the number of the
-    /// next segment.
+    /// Restores a row log from a snapshot of its segments. Only the newest versions of existing rows count as live. `next`
+    /// is the number of the next segment.
     pub fn from_snapshot(mut segments: PageTable<Segment>, next: u32) -> RowLog {
         let numbers = segments.numbers();
         let dead = numbers.filter(|&n| segments.note(n) == Some(0) || n >= next);
@@ -330,7 +332,8 @@ impl RowLog {
         }
     }
 
-    /// The segments as they are now, and the number of the next; those of the log go on changing.
+    /// Takes a copy-on-write snapshot of the segments, and returns it with the number of the next segment. Later changes of
+    /// the log do not affect it.
     pub fn snapshot(&self) -> (PageTable<Segment>, u32) {
         (self.segments.clone(), self.next)
     }
@@ -396,7 +399,7 @@ impl RowLog {
         })
     }
 
-    /// Appends versions of which none deletes its row, and adds their locations to a list.
+    /// Appends several versions and pushes their locations onto `locations`. None of them may be a tombstone.
     pub fn append_all<'a>(
         &mut self,
         versions: impl Iterator<Item = Version<'a>>,
@@ -462,32 +465,32 @@ impl RowLog {
         self.segments.set_note(number, note);
     }
 
-    /// The version is not the newest of a row alive any more; readers may still need it.
+    /// Records that a version is no longer the newest version of an existing row. It stays readable for older snapshots.
     pub fn supersede(&mut self, location: Location) {
         debug_assert!(!location.is_deletion(), "a tombstone is never current");
         self.add_current(segment_of(location), -(location.bytes() as i64));
     }
 
-    /// The version at a location that was appended and not released.
+    /// Reads the row version at `location`, which must not have been released.
     pub fn read(&self, location: Location) -> Result<VersionRef<'_>, PageMiss> {
         let segment = self.segments.read(segment_of(location))?;
         let (at, len) = (location.offset(), location.bytes());
         Ok(VersionRef(Ref::map(segment, |s| &s.0[at..at + len])))
     }
 
-    /// The segment of such a location.
+    /// Borrows the segment that holds the version at `location`, which must not have been released.
     pub fn segment(&self, location: Location) -> Result<Ref<'_, Segment>, PageMiss> {
         self.segments.read(segment_of(location))
     }
 
-    /// Begins to load the start of such a version into the processor's cache, if it is in memory.
+    /// Prefetches the start of a row version into the processor's cache, if its segment is in memory.
     pub fn prefetch(&self, location: Location) {
         if let Some(segment) = location.segment().and_then(|n| self.segments.peek(n)) {
             prefetch(&segment.0[location.offset()..][..location.bytes().min(AHEAD_BYTES)]);
         }
     }
 
-    /// For many versions, in the order of their rows.
+    /// Returns a [`Reader`], which speeds up reading many versions in row order.
     pub fn reader(&self) -> Reader<'_> {
         Reader {
             log: self,
@@ -495,12 +498,14 @@ impl RowLog {
         }
     }
 
-    /// The version, which is not current, is not needed any more; its bytes go with their segment.
+    /// Releases a version that is neither current nor needed by a reader. Its bytes are reclaimed when its segment is
+    /// freed.
     pub fn release(&mut self, location: Location) {
         self.release_bytes(segment_of(location), location.bytes());
     }
 
-    /// Supersedes and releases current versions of one segment: one of them, and the bytes of all.
+    /// Supersedes and releases several current versions of one segment. `one` is the location of any of them, and `bytes`
+    /// is their total size.
     pub fn discard(&mut self, one: Location, bytes: usize) {
         self.add_current(segment_of(one), -(bytes as i64));
         self.release_bytes(segment_of(one), bytes);
@@ -517,8 +522,8 @@ impl RowLog {
         self.fills.take_sparse(self.last())
     }
 
-    /// The version that stands at an offset of a segment; `None` at the segment's end, and when it
-    /// has been freed meanwhile. The version may have been released.
+    /// Returns the version at an offset of a segment, even if it has been released. `None` at the end of the segment, or if
+    /// the segment has been freed.
     pub fn find(&self, segment: u32, offset: usize) -> Result<Option<VersionInfo>, PageMiss> {
         if !self.segments.contains(segment) {
             return Ok(None);
@@ -536,8 +541,8 @@ impl RowLog {
         }))
     }
 
-    /// Moves a newest version of a row alive to the end of the log; gives its new place. Nobody may
-    /// know the old one but the location table.
+    /// Moves the newest version of an existing row to the end of the log, and returns its new location. Only the location
+    /// table may refer to the old location.
     pub fn relocate(&mut self, location: Location) -> Result<Location, PageMiss> {
         debug_assert!(!location.is_deletion(), "compaction moves only live rows");
         let bytes = self.read(location)?.0.to_vec();
@@ -546,14 +551,14 @@ impl RowLog {
         Ok(moved)
     }
 
-    /// Whether a location that a checkpoint holds can be one of this log, which was just loaded.
+    /// Whether a location read from a checkpoint is plausible for this row log, which must have just been loaded.
     pub fn could_hold(&self, location: Location) -> bool {
         let extent = location.segment().and_then(|n| self.segments.extent(n));
         let end = location.offset() + location.bytes();
         location.bytes() >= HEADER_BYTES && extent.is_some_and(|p| end <= p.bytes as usize)
     }
 
-    /// Where the segment of a location is stored, if it is.
+    /// Returns the extent that stores a location's segment, if that segment is on disk.
     pub fn extent_of(&self, location: Location) -> Option<super::extent::Extent> {
         self.segments.extent(location.segment()?)
     }

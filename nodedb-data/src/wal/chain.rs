@@ -12,17 +12,18 @@ use super::segment::{parse_segment_name, segment_name};
 use crate::inventory;
 use crate::io::{IoError, IoErrorKind, IoHandle, OpenMode};
 
-/// One chain: its segments and, once a newer chain has logged it, its end.
+/// A WAL chain: the log that one core wrote during one run of the server. It has its segments and, once a newer chain has
+/// logged it, its end.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Chain {
     pub id: ChainId,
     /// Numbers of the segments that exist, ascending.
     pub segments: Vec<u32>,
-    /// The end that binds. None: to be found by reading.
+    /// The final end of the chain. If it is `None`, the end must be found by reading the chain.
     pub end: Option<Position>,
 }
 
-/// The log's directory of a data directory, `<data>/wal`, made durably when it is missing.
+/// Returns the WAL directory `<data>/wal`, and creates it durably if it is missing.
 pub async fn open_dir(io: &IoHandle, data_dir: &Path) -> Result<PathBuf, WalError> {
     let dir = data_dir.join("wal");
     match io.create_dir(&*dir).await {
@@ -37,9 +38,9 @@ pub async fn open_dir(io: &IoHandle, data_dir: &Path) -> Result<PathBuf, WalErro
     Ok(dir)
 }
 
-/// Lists the chains of a directory, ordered by epoch and core, with the ends that are logged.
+/// Lists the WAL chains of a directory, ordered by epoch and core, each with its end if that was logged.
 ///
-/// Fails with [`WalError::Corrupt`] when two chains name different ends of a third.
+/// Fails with [`WalError::Corrupt`] if two chains log different ends for a third chain.
 pub async fn scan_chains(
     io: &Rc<IoHandle>,
     dir: &Path,
@@ -55,7 +56,7 @@ pub async fn scan_chains(
     Ok(segments.into_iter().map(chain).collect())
 }
 
-/// The segments that exist, by chain, ascending.
+/// Lists the numbers of the existing WAL segments of each chain, in ascending order.
 pub async fn list_segments(
     io: &Rc<IoHandle>,
     dir: &Path,
@@ -70,9 +71,9 @@ pub async fn list_segments(
     Ok(segments)
 }
 
-/// The ends that the chains log of older ones, those included that are wholly released.
+/// Collects the end positions that newer chains have logged for older chains, including chains that are fully released.
 ///
-/// Fails with [`WalError::Corrupt`] when two chains name different ends of a third.
+/// Fails with [`WalError::Corrupt`] if two chains log different ends for a third chain.
 pub async fn all_logged_ends(
     io: &Rc<IoHandle>,
     dir: &Path,
@@ -134,21 +135,23 @@ async fn logged_ends(
     Ok(ends)
 }
 
-/// The epoch of a start that finds these chains: above all of them.
+/// Returns the epoch for a new start of the server: one more than the highest epoch of `chains`.
 pub fn next_epoch(chains: &[Chain]) -> u32 {
     chains.iter().map(|chain| chain.id.epoch).max().unwrap_or(0) + 1
 }
 
-/// The same, from the file names in the log's folder; for the code that starts the cores.
+/// Returns the epoch for a new start of the server, given the file names in the WAL directory. The code that starts the
+/// cores uses it.
 pub fn epoch_after(names: &[String]) -> u32 {
     let epochs = names.iter().filter_map(|name| parse_segment_name(name));
     epochs.map(|(chain, _)| chain.epoch).max().unwrap_or(0) + 1
 }
 
 impl Chain {
-    /// Where a reader of all that is kept begins. The first segment may stand alone: it stays for
-    /// the ends that it names when those behind it are gone, and what else it holds is then as
-    /// little needed as they were.
+    /// Returns the position at which to start reading the retained part of the chain.
+    ///
+    /// Segment 0 is skipped if a gap follows it. It is then kept only because it logs the ends of older chains, and its
+    /// other records are no longer needed.
     pub fn beginning(&self) -> Position {
         match self.segments[..] {
             [0, next, ..] if next > 1 => Position::new(next, 0),
@@ -157,7 +160,7 @@ impl Chain {
         }
     }
 
-    /// Bytes of each segment that hold frames; the chain's end is known.
+    /// Returns for each segment how many of its bytes hold frames. The chain's end must be known.
     pub async fn used_bytes(&self, io: &IoHandle, dir: &Path) -> Result<Vec<u64>, WalError> {
         let end = self.end.unwrap_or(Position::START);
         let mut used = Vec::with_capacity(self.segments.len());
@@ -177,8 +180,8 @@ impl Chain {
         Ok(used)
     }
 
-    /// Removes segments that begin at or behind the chain's end: prepared and never used, or of a
-    /// torn tail. Only after the end has been logged in every new chain. Returns how many.
+    /// Removes the segments that begin at or after the chain's end, which were never used or hold a torn tail. Returns how
+    /// many were removed. Call it only after every new chain has logged this end.
     pub async fn trim(&mut self, io: &IoHandle, dir: &Path) -> Result<usize, WalError> {
         let end = self
             .end
@@ -187,11 +190,11 @@ impl Chain {
             .await
     }
 
-    /// Removes segments that lie wholly before `position`, of an older chain that nothing needs so
-    /// far back; all of them when that is behind the chain's last. Returns how many.
+    /// Removes the segments of an older chain that lie wholly before `position` and are no longer needed. A position past
+    /// the last segment removes all of them. Returns how many were removed.
     ///
-    /// The first segment of a chain names the ends of the chains before it: it is kept while
-    /// `names_ends`, so chains are released oldest first.
+    /// The first segment logs the ends of earlier chains, and is kept while `names_ends` is true. So chains are released
+    /// oldest first.
     pub async fn release_before(
         &mut self,
         io: &IoHandle,

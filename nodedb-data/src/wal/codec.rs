@@ -46,11 +46,11 @@ use nodedb_types::{ActorId, CollectionId, CommitTs, CoreId, Lsn, SchemaVersion, 
 
 use crate::io::buf::{ALIGNMENT, round_up};
 
-/// Frames begin and end at multiples of this, bytes.
+/// The alignment of WAL frames, in bytes. Frames begin and end at multiples of it.
 pub const FRAME_ALIGNMENT: usize = ALIGNMENT;
-/// Bytes of a frame before its records.
+/// The size of a WAL frame's header, in bytes.
 pub const FRAME_HEADER_BYTES: usize = 64;
-/// Bytes of a record before its payload.
+/// The size of a WAL record's header, in bytes.
 pub const RECORD_HEADER_BYTES: usize = 44;
 
 const MAGIC: [u8; 4] = *b"NDBW";
@@ -81,7 +81,7 @@ impl Position {
         self.0 as u32
     }
 
-    /// For storing it elsewhere; [`Position::from_bits`] is the way back.
+    /// Returns the position as an integer for storage. [`Position::from_bits`] is the inverse.
     pub fn to_bits(self) -> u64 {
         self.0
     }
@@ -90,7 +90,7 @@ impl Position {
         Position(bits)
     }
 
-    /// `bytes` further on in the same segment.
+    /// Returns the position that is `bytes` further on in the same segment.
     pub(super) fn plus(self, bytes: usize) -> Position {
         Position(self.0 + bytes as u64)
     }
@@ -102,10 +102,10 @@ impl fmt::Display for Position {
     }
 }
 
-/// One core's log of one start of the server.
+/// Identifies a WAL chain: the log that one core writes during one run of the server.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ChainId {
-    /// One up with every start; 1 is the first.
+    /// The number of the server start that wrote the chain, counted from 1.
     pub epoch: u32,
     pub core: CoreId,
 }
@@ -118,7 +118,7 @@ impl fmt::Display for ChainId {
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $code:literal,)*) => {
-        /// What a record says. The payloads belong to the core, but for ChainEnd's.
+        /// The kind of a WAL record. The core defines the payloads of all kinds except `ChainEnd`.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         #[repr(u8)]
         pub enum RecordKind { $($(#[$doc])* $name = $code,)* }
@@ -161,14 +161,14 @@ kinds! {
     ChainEnd = 10,
 }
 
-/// What every record carries beside its payload.
+/// The fields that every WAL record has besides its payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecordHeader {
     pub kind: RecordKind,
     pub shard: ShardId,
     pub lsn: Lsn,
     pub commit_ts: CommitTs,
-    /// Zero where none is named.
+    /// The record's transaction, or zero if it has none.
     pub txn: TxnId,
     pub actor: ActorId,
     pub schema_version: SchemaVersion,
@@ -176,7 +176,7 @@ pub struct RecordHeader {
 }
 
 impl RecordHeader {
-    /// A record of the log itself, of no shard.
+    /// Creates the header of a record that concerns the WAL itself and belongs to no shard.
     pub fn of_log(kind: RecordKind) -> RecordHeader {
         RecordHeader {
             kind,
@@ -199,19 +199,19 @@ pub struct Record<'a> {
 }
 
 impl Record<'_> {
-    /// Bytes that it takes in a frame.
+    /// The size of the record in a frame, in bytes, including its header.
     pub fn encoded_bytes(&self) -> usize {
         RECORD_HEADER_BYTES + self.payload.len()
     }
 
-    /// Adds the record to others, as a frame or an entry of the Raft log holds them.
+    /// Appends the encoded record to `out`, in the form that WAL frames and Raft log entries use.
     pub fn append_to(&self, out: &mut Vec<u8>) {
         let at = out.len();
         out.resize(at + self.encoded_bytes(), 0);
         self.encode(&mut out[at..]);
     }
 
-    /// Writes it at the start of `out` and returns the bytes taken.
+    /// Encodes the record at the start of `out` and returns the number of bytes written.
     pub(super) fn encode(&self, out: &mut [u8]) -> usize {
         let h = &self.header;
         let payload_bytes = self.payload.len() as u32;
@@ -236,7 +236,7 @@ impl Record<'_> {
     }
 }
 
-/// The records, one after the other.
+/// Encodes records one after the other into a new buffer.
 pub fn encode_records<'a>(records: impl Iterator<Item = Record<'a>> + Clone) -> Vec<u8> {
     let bytes = records.clone().map(|record| record.encoded_bytes()).sum();
     let mut out = Vec::with_capacity(bytes);
@@ -256,7 +256,8 @@ pub fn records_of(mut bytes: &[u8]) -> impl Iterator<Item = Record<'_>> {
     })
 }
 
-/// The first record of `bytes` and its length. None when they are not a record.
+/// Decodes the first record of `bytes` and returns it with its encoded length. `None` if the bytes do not start with a
+/// valid record.
 pub fn decode_record(bytes: &[u8]) -> Option<(Record<'_>, usize)> {
     let head = bytes.get(..RECORD_HEADER_BYTES)?;
     let payload_bytes = u32_at(head, 40) as usize;
@@ -293,7 +294,7 @@ impl ChainEnd {
         out
     }
 
-    /// None when the payload is not one of a ChainEnd record.
+    /// Decodes the payload of a `ChainEnd` record. Returns `None` if it is malformed.
     pub fn decode(payload: &[u8]) -> Option<ChainEnd> {
         if payload.len() != CHAIN_END_BYTES || u16_at(payload, 6) != 0 {
             return None;
@@ -357,15 +358,15 @@ impl FrameHeader {
         frame[CRC_AT..FRAME_HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
     }
 
-    /// The version of a frame that another release has written. Frames of all versions begin with
-    /// the magic and the version.
+    /// Returns the format version of a frame if it differs from this release's version. Frames of all versions begin with
+    /// the magic number and the version.
     pub fn other_version(bytes: &[u8]) -> Option<u16> {
         let head = bytes.get(..FRAME_HEADER_BYTES)?;
         let version = u16_at(head, 4);
         (head[0..4] == MAGIC && version != VERSION).then_some(version)
     }
 
-    /// Reads a header without believing it: the length is within bounds, nothing else is checked.
+    /// Parses a frame header and checks that its length is within bounds. The checksum and the records are not verified.
     pub fn parse(bytes: &[u8]) -> Option<FrameHeader> {
         let head = bytes.get(..FRAME_HEADER_BYTES)?;
         if head[0..4] != MAGIC || u16_at(head, 4) != VERSION {
@@ -389,21 +390,20 @@ impl FrameHeader {
     }
 }
 
-/// Checks a whole frame, as long as its header says: the checksum, and that its payload is exactly
-/// the records it counts.
+/// Whether `frame` has the length that its header states, a correct checksum, and exactly the stated number of records.
 pub fn frame_is_valid(header: &FrameHeader, frame: &[u8]) -> bool {
     frame.len() == header.frame_bytes()
         && u32_at(frame, CRC_AT) == checksum(frame)
         && count_records(payload(header, frame)) == Some(header.records)
 }
 
-/// The records' bytes of a frame.
+/// Returns the part of a frame that holds its records.
 pub(super) fn payload<'a>(header: &FrameHeader, frame: &'a [u8]) -> &'a [u8] {
     &frame[FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + header.payload_bytes as usize]
 }
 
-/// The first frame of `bytes`, if it is valid, is given to another database, and its records of
-/// these kinds. Gives the frame's header as it was.
+/// Rewrites the first frame of `bytes` in place: sets its database id, and sets each record's kind to the result of `kind`.
+/// Returns the original header, or `None` if the frame is invalid.
 pub fn revise_frame(
     bytes: &mut [u8],
     database: u64,

@@ -2,10 +2,9 @@
 
 use super::codec::Position;
 
-/// What a statement left for the moment at which it is durable, with the proof that it is.
+/// The value that a statement passed to the WAL with its records, as proof that these records are durable.
 ///
-/// Only a finished flush makes one, so code that applies, replies or emits and takes a `Durable`
-/// cannot run too early.
+/// Only a finished flush creates a `Durable`. So code that requires one cannot apply, reply or emit events too early.
 #[derive(Debug)]
 #[must_use = "what it holds has been committed and waits to be applied"]
 pub struct Durable<T> {
@@ -35,17 +34,17 @@ impl<T> Durable<T> {
         self.value
     }
 
-    /// Where the frame with its records begins.
+    /// The start position of the frame that holds the statement's records.
     pub fn position(&self) -> Position {
         self.position
     }
 
-    /// Where that frame ends: the chain is durable up to here.
+    /// The end position of the frame that holds the statement's records. The chain is durable up to here.
     pub fn end(&self) -> Position {
         self.end
     }
 
-    /// The same proof for a part of the value, or for something made of it.
+    /// Transforms the value and keeps the proof of durability.
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Durable<U> {
         Durable {
             value: change(self.value),

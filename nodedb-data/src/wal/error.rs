@@ -11,7 +11,7 @@ use crate::io::IoError;
 /// A failure of the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalError {
-    /// The disk is full: what was not durable is abandoned, later appends may succeed.
+    /// The disk is full. Records that were not yet durable are discarded, and later appends may succeed.
     #[error("no space for the log")]
     NoSpace,
     /// The records of one statement do not fit a frame.
@@ -20,13 +20,13 @@ pub enum WalError {
     /// The open group is full: wait for [`super::Wal::room`] and append again.
     #[error("the log's open group is full")]
     Full,
-    /// A write or sync failed; the log takes nothing more until the restart.
+    /// A write or sync failed. The log refuses all appends until the restart.
     #[error("the log failed: {0}")]
     Failed(IoError),
     /// Reading, listing or preparing files failed at start.
     #[error("{0}")]
     Io(#[from] IoError),
-    /// Another release has written the log.
+    /// The log has the format version of another release.
     #[error("the log in {} has format version {found}; this program reads version {VERSION}", .dir.display())]
     OtherVersion { dir: PathBuf, found: u16 },
     /// Bytes that were durable are no longer valid.

@@ -8,8 +8,8 @@ use super::codec::{FRAME_HEADER_BYTES, FrameHeader, Record, frame_is_valid};
 use crate::io::buf::round_up;
 use crate::io::{AlignedBuf, IoHandle};
 
-/// Bytes of frames that may wait for a flush. With as much in flight, this bounds what a core's
-/// log holds in memory.
+/// The maximum bytes of frames that may wait for a flush. As many again may be in flight, so this bounds the memory of a
+/// core's WAL.
 pub(super) const GROUP_BYTES_MAX: usize = 4 << 20;
 /// Bytes of frames from which on a later flush would save nothing.
 const LARGE_BYTES: usize = 256 << 10;
@@ -21,7 +21,7 @@ const _: () = assert!(GROUP_BYTES_MAX >= 2 * WAL_FRAME_BYTES_MAX);
 /// A frame under construction: room for the header, then records.
 pub(super) struct OpenFrame<T> {
     pub(super) buf: AlignedBuf,
-    /// What waits for it to be durable.
+    /// The values of the statements that wait for this frame to become durable.
     pub(super) values: Vec<T>,
     pub(super) records: u32,
     /// Bytes used, header included.
@@ -43,12 +43,12 @@ impl<T> OpenFrame<T> {
         (self.used - FRAME_HEADER_BYTES) as u32
     }
 
-    /// Bytes on disk: with header and padding.
+    /// The size of the frame on disk, in bytes, including header and padding.
     pub(super) fn frame_bytes(&self) -> usize {
         round_up(self.used)
     }
 
-    /// Puts the header in; the buffer is then the frame's bytes.
+    /// Completes the frame by writing its header. The buffer then holds the frame's on-disk bytes.
     pub(super) fn finish(&mut self, header: &FrameHeader) {
         self.buf.set_len(self.frame_bytes());
         header.finish(&mut self.buf);
@@ -82,7 +82,7 @@ pub(super) struct Group<T> {
 }
 
 impl<T> Group<T> {
-    /// `frame_bytes_max`: longest frame, with its header.
+    /// Creates an empty commit group. `frame_bytes_max` is the maximum size of a frame, including its header.
     pub(super) fn new(frame_bytes_max: usize) -> Group<T> {
         Group {
             frames: VecDeque::new(),
@@ -99,12 +99,12 @@ impl<T> Group<T> {
         self.bytes >= LARGE_BYTES
     }
 
-    /// Bytes that the records of one statement take in a frame by themselves.
+    /// Returns the size of a frame that holds only `records`, including the frame header.
     pub(super) fn frame_bytes_of(records: &[Record<'_>]) -> usize {
         FRAME_HEADER_BYTES + records.iter().map(Record::encoded_bytes).sum::<usize>()
     }
 
-    /// Whether a statement whose records take `bytes` in a frame by themselves can be added.
+    /// Whether the group has room for another statement. `bytes` is the size of a frame with only that statement's records.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
         self.bytes + bytes <= GROUP_BYTES_MAX
     }
@@ -131,7 +131,7 @@ impl<T> Group<T> {
         assert!(self.bytes <= GROUP_BYTES_MAX, "the caller checked for room");
     }
 
-    /// Takes the frames that fit `room` bytes of a segment, in order; perhaps none.
+    /// Removes and returns the oldest frames that together fit into `room` bytes of a segment. The result may be empty.
     pub(super) fn take_fitting(&mut self, mut room: usize) -> Vec<OpenFrame<T>> {
         let mut taken = Vec::new();
         while let Some(frame) = self.frames.front() {
@@ -152,7 +152,7 @@ impl<T> Group<T> {
         taken
     }
 
-    /// Empties the group and returns what waited for it, in order.
+    /// Discards the group's frames and returns the values that waited for them, in order.
     pub(super) fn abandon(&mut self, io: &IoHandle) -> Vec<T> {
         self.bytes = 0;
         let mut values = Vec::new();

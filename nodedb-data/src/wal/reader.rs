@@ -26,22 +26,22 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// Where it begins.
+    /// The position at which the frame begins.
     pub fn position(&self) -> Position {
         self.header.position
     }
 
-    /// Where it ends.
+    /// The position at which the frame ends.
     pub fn end(&self) -> Position {
         self.header.end()
     }
 
-    /// Number of its records.
+    /// The number of records in the frame.
     pub fn record_count(&self) -> usize {
         self.header.records as usize
     }
 
-    /// Its bytes as they stand in the log.
+    /// Returns the frame's bytes as they are stored in the log.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = vec![0; self.header.frame_bytes()];
         bytes[FRAME_HEADER_BYTES..][..self.payload.len()].copy_from_slice(&self.payload);
@@ -53,7 +53,7 @@ impl Frame {
         bytes
     }
 
-    /// Its records, in the order in which they were appended.
+    /// Iterates over the frame's records in the order in which they were appended.
     pub fn records(&self) -> impl Iterator<Item = Record<'_>> {
         let mut rest = &self.payload[..];
         std::iter::from_fn(move || {
@@ -89,8 +89,8 @@ struct OpenSegment {
 }
 
 impl ChainReader {
-    /// `from` is where a frame ended or begins, such as [`Frame::end`] or
-    /// [`super::Durable::end`]; None for the oldest segment that exists.
+    /// Creates a reader of a chain that starts at `from`, or at the oldest existing segment if that is `None`. `from` must
+    /// be a frame boundary, such as [`Frame::end`] or [`super::Durable::end`].
     pub fn new(
         io: Rc<IoHandle>,
         dir: &Path,
@@ -112,17 +112,17 @@ impl ChainReader {
         }
     }
 
-    /// The same, for a part of the chain that is so many bytes long.
+    /// Sizes the reader's buffer for reading only `bytes` bytes of the chain.
     pub fn reading(mut self, bytes: u64) -> ChainReader {
         let bytes = bytes.min(WINDOW_BYTES as u64) as usize;
         self.window_bytes = bytes.max(FRAME_ALIGNMENT).next_multiple_of(FRAME_ALIGNMENT);
         self
     }
 
-    /// The next frame; None at the chain's end, which is then [`ChainReader::end`].
+    /// Returns the next frame, or `None` at the end of the chain. [`ChainReader::end`] then returns that end.
     ///
-    /// When the end was not known before, everything up to it is made durable first: after a crash
-    /// of the process alone, what has been read may only have been on its way to the disk.
+    /// If the end was not known before, the chain is first synced up to it. After a process crash, readable frames may not
+    /// have reached the disk yet.
     pub async fn next(&mut self) -> Result<Option<Frame>, WalError> {
         if self.finished {
             return Ok(None);
@@ -165,8 +165,8 @@ impl ChainReader {
         self.finish().await.map(drop)
     }
 
-    /// The frame at the present position, or at the beginning of the next segment when that one
-    /// goes on from here. None when neither is valid, whatever that means.
+    /// Returns the frame at the current position, or else the first frame of the next segment if it continues from here.
+    /// Returns `None` if neither is valid, without deciding between end of chain and corruption.
     pub(super) async fn next_valid(&mut self) -> Result<Option<Frame>, WalError> {
         let here = self.at;
         let mut found = self.frame_at(here).await?;

@@ -22,23 +22,23 @@ const ZERO_BYTES: usize = 256 << 10;
 /// segment.
 const LEFT_SEGMENTS: u64 = 2;
 
-/// Where and as what a core writes its log.
+/// The directory, identity and segment sizes of a core's WAL.
 #[derive(Clone, Debug)]
 pub struct WalConfig {
     /// The directory of the segments; see [`super::open_dir`].
     pub dir: PathBuf,
-    /// Of the database that the log belongs to: frames of another one are never read.
+    /// The id of the database that the log belongs to. Frames with another id are never read.
     pub database: u64,
     pub chain: ChainId,
-    /// Length of the first segment, bytes, a multiple of 4096; each next one is twice as long. A
-    /// shorter one than the longest frame shortens that too.
+    /// The length of the first segment, in bytes, a multiple of 4096. Each later segment is twice as long as the one
+    /// before. No frame is longer than the first segment.
     pub first_segment_bytes: u32,
-    /// Length at which that stops, bytes.
+    /// The maximum length of a segment, in bytes.
     pub segment_bytes_max: u32,
 }
 
 impl WalConfig {
-    /// The usual sizes: 1 MiB first, doubling to 4 MiB.
+    /// Creates a configuration with the default segment sizes: 1 MiB at first, doubling up to 4 MiB.
     pub fn new(dir: PathBuf, database: u64, chain: ChainId) -> WalConfig {
         WalConfig {
             dir,
@@ -49,7 +49,7 @@ impl WalConfig {
         }
     }
 
-    /// Longest frame of the chain, bytes with its header.
+    /// The maximum size of a frame in this chain, in bytes, including its header.
     pub(super) fn frame_bytes_max(&self) -> usize {
         WAL_FRAME_BYTES_MAX.min(self.first_segment_bytes as usize)
     }
@@ -90,7 +90,7 @@ impl WalConfig {
         Ok(Prepared { file, bytes, free })
     }
 
-    /// Makes the first segment, which needs to leave nothing free.
+    /// Creates the chain's first segment. Unlike later segments, it need not leave any disk space free.
     pub(super) async fn prepare_first(&self, io: &IoHandle) -> Result<FileId, IoError> {
         self.make_segment(io, 0, self.first_segment_bytes).await
     }
@@ -107,7 +107,7 @@ impl WalConfig {
         Ok(file)
     }
 
-    /// Makes the core's spare segment, unless there is one.
+    /// Creates the core's spare segment, unless it already exists.
     pub(super) async fn prepare_spare(&self, io: &IoHandle) -> Result<(), IoError> {
         let bytes = self.first_segment_bytes;
         if let Some(file) = self.open_spare(io).await? {
@@ -119,8 +119,8 @@ impl WalConfig {
         io.close(file).await
     }
 
-    /// Makes segment number `segment` of the spare one; `None` when there is none, or no space for
-    /// the change of its name.
+    /// Renames the spare segment to segment number `segment`. Returns `None` if there is no spare, or no disk space for the
+    /// rename.
     pub(super) async fn take_spare(
         &self,
         io: &IoHandle,
@@ -204,9 +204,9 @@ impl WalConfig {
 /// A segment that is ready for frames.
 pub(super) struct Prepared {
     pub(super) file: FileId,
-    /// Its length.
+    /// The length of the segment, in bytes.
     pub(super) bytes: u32,
-    /// Space that was free before.
+    /// The free disk space before the segment was created, in bytes.
     pub(super) free: u64,
 }
 
@@ -244,7 +244,7 @@ pub fn segment_name(chain: ChainId, segment: u32) -> String {
     )
 }
 
-/// The chain and segment that a file's name stands for; None for other files.
+/// Parses the name of a segment file into its chain and segment number. Returns `None` for other files.
 pub fn parse_segment_name(name: &str) -> Option<(ChainId, u32)> {
     let mut parts = name.strip_prefix("wal-")?.strip_suffix(".log")?.split('-');
     let (epoch, core, segment) = (parts.next()?, parts.next()?, parts.next()?);

@@ -11,7 +11,7 @@ pub(super) struct Signal {
 }
 
 impl Signal {
-    /// To be called after every change that a condition looks at, with no borrow held.
+    /// Wakes all waiting futures. Call it after every change that can affect their conditions, with no borrow held.
     pub(super) fn notify(&self) {
         for waker in self.waiting.take() {
             waker.wake();

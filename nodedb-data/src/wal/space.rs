@@ -25,7 +25,7 @@ pub(super) struct Segment {
     pub(super) bytes: u32,
 }
 
-/// The segment after the current one.
+/// The preparation state of the WAL segment that follows the current one.
 pub(super) enum NextSegment {
     NotNeeded,
     Wanted,
@@ -34,11 +34,11 @@ pub(super) enum NextSegment {
     NoSpace,
 }
 
-/// The spare segment.
+/// The state of the spare WAL segment, which a core keeps for a full disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Spare {
     Wanted,
-    /// Also while it is being made the next segment.
+    /// The spare segment is being created, or is being turned into the next segment.
     Preparing,
     Ready,
     NoSpace,
@@ -67,8 +67,8 @@ impl<T> State<T> {
 }
 
 impl<T> Wal<T> {
-    /// Prepares segments ahead of need until [`Wal::close`]. To be run as a task of the core; a
-    /// flush that needs a segment waits for it.
+    /// Prepares segments in advance until [`Wal::close`]. It must run as a task of the core, because a flush that needs a
+    /// segment waits for it.
     pub async fn prepare_segments(self: Rc<Self>) {
         while let Some(task) = self.changed.until(|| self.next_task()).await {
             match task {
@@ -156,21 +156,20 @@ impl<T> Wal<T> {
         }
     }
 
-    /// Whether the log takes nothing new for want of space.
+    /// Whether the log refuses new writes because the disk is full.
     pub fn is_full(&self) -> bool {
         let state = self.state.borrow();
         state.failure.is_none() && (state.is_full || !state.begun)
     }
 
-    /// Waits until [`Wal::is_full`] says this, or the log has failed.
+    /// Waits until [`Wal::is_full`] equals `is_full`, or the log has failed.
     pub async fn until_full(&self, is_full: bool) {
         let is_so = || (self.is_full() == is_full || self.failure().is_some()).then_some(());
         self.changed.until(is_so).await;
     }
 
-    /// Looks for space again where there was none. Fails with [`WalError::NoSpace`] when there
-    /// still is none. A chain that has not begun is begun by the next flush, which fails for
-    /// itself.
+    /// Retries the preparation of segments if the disk was full. Fails with [`WalError::NoSpace`] if it still is. If the
+    /// chain has not begun, the next flush begins it and reports its own failure.
     pub async fn space(&self) -> Result<(), WalError> {
         {
             let state = &mut *self.state.borrow_mut();
@@ -201,8 +200,8 @@ impl<T> Wal<T> {
         self.state.borrow().free_bytes
     }
 
-    /// Waits for the next segment and makes it the current one. Where there is no space for it, the
-    /// spare one serves, if nothing but outcomes is to be written.
+    /// Waits for the next segment and makes it the current one. On a full disk it uses the spare segment, provided that
+    /// only transaction outcomes are waiting to be written.
     pub(super) async fn enter_next_segment(&self) -> Result<(), WalError> {
         {
             let state = &mut *self.state.borrow_mut();
@@ -282,7 +281,7 @@ impl<T> Wal<T> {
         Ok(())
     }
 
-    /// The chain's first segment, made new or of the spare one.
+    /// Creates the chain's first segment, or uses the spare segment if the disk is full.
     pub(super) async fn first_segment(&self) -> Result<FileId, WalError> {
         let mut made = self.config.prepare_first(&self.io).await.map(Some);
         let may_take = |state: &State<T>| state.spare != Spare::Preparing;
@@ -303,7 +302,7 @@ impl<T> Wal<T> {
         }
     }
 
-    /// Where the next frame goes: the durable end, or the beginning of a segment just entered.
+    /// Returns the position of the next frame: the end of the durable log, or the start of a newly entered segment.
     pub(super) fn write_position(&self, state: &State<T>) -> Position {
         let current = state.current().number;
         if state.durable.segment() == current {

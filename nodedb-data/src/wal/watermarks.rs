@@ -29,7 +29,7 @@ struct BackedUp {
     ends: Box<[AtomicU64]>,
 }
 
-/// Shared by all cores of a node.
+/// The watermarks that all cores of a node share, so that no core removes WAL that is still needed.
 #[derive(Clone, Debug)]
 pub struct LogWatermarks(Arc<Inner>);
 
@@ -54,7 +54,8 @@ impl LogWatermarks {
         LogWatermarks::after_backup(cores, BTreeMap::new())
     }
 
-    /// The same where a backup has copied earlier chains up to these places.
+    /// Creates the watermarks of a node whose last backup has copied the chains of earlier starts up to the positions in
+    /// `older`.
     pub fn after_backup(cores: u16, older: BTreeMap<ChainId, Position>) -> LogWatermarks {
         LogWatermarks(Arc::new(Inner {
             backed_up: BackedUp {
@@ -73,8 +74,8 @@ impl LogWatermarks {
         }))
     }
 
-    /// The bytes that all cores had logged at the oldest position of a consumer. 0: that lies before this start. The
-    /// maximum: there is no consumer. Control writes it.
+    /// The oldest position of any consumer, as the number of bytes that all cores had logged at that point. It is 0 if that
+    /// position is before this start, and `u64::MAX` if there is no consumer. The control plane writes it.
     pub fn consumers_from(&self) -> &Arc<AtomicU64> {
         &self.0.consumers_from
     }
@@ -83,7 +84,7 @@ impl LogWatermarks {
         count.load(Ordering::Acquire) as usize == self.0.open.len()
     }
 
-    /// A core has ended its recovery. Once by each.
+    /// Records that a core has finished its recovery. Each core calls it once.
     pub fn note_recovered(&self) {
         self.0.recovered.fetch_add(1, Ordering::AcqRel);
     }
@@ -92,7 +93,8 @@ impl LogWatermarks {
         self.is_all(&self.0.recovered)
     }
 
-    /// A core has checkpoints of all its shards that name its chain of this start. Once by each.
+    /// Records that a core has checkpointed all its shards with references to its current WAL chain. Each core calls it
+    /// once.
     pub fn note_checkpointed(&self) {
         self.0.checkpointed.fetch_add(1, Ordering::AcqRel);
     }
@@ -101,7 +103,7 @@ impl LogWatermarks {
         self.is_all(&self.0.checkpointed)
     }
 
-    /// The chains of older starts have been removed.
+    /// Records that the WAL chains of earlier starts have been removed.
     pub fn note_older_gone(&self) {
         self.0.older_gone.store(true, Ordering::Release);
     }
@@ -110,7 +112,7 @@ impl LogWatermarks {
         self.0.older_gone.load(Ordering::Acquire)
     }
 
-    /// A backup has copied the chains of this start up to these places, and all before them.
+    /// Records that a backup has copied the current WAL chains up to `ends`, and all earlier chains completely.
     pub fn note_backed_up(&self, ends: &BTreeMap<ChainId, Position>) {
         let backed_up = &self.0.backed_up;
         for (chain, end) in ends {
@@ -120,7 +122,7 @@ impl LogWatermarks {
         backed_up.is_there.store(true, Ordering::SeqCst);
     }
 
-    /// Up to where the last backup has the present chain of a core; `None` without a backup.
+    /// Returns the position up to which the last backup has copied a core's current chain. `None` if there is no backup.
     pub fn backed_up(&self, core: CoreId) -> Option<Position> {
         let backed_up = &self.0.backed_up;
         let end = backed_up.ends[usize::from(core.0)].load(Ordering::SeqCst);
@@ -128,7 +130,8 @@ impl LogWatermarks {
         is_there.then_some(Position::from_bits(end))
     }
 
-    /// The same for a chain of an earlier start; `None` when no backup needs anything of it.
+    /// Returns the position up to which the last backup has copied a chain of an earlier start. `None` if no backup needs
+    /// any of that chain.
     pub fn backed_up_of_older(&self, chain: ChainId) -> Option<Position> {
         let backed_up = &self.0.backed_up;
         let last = backed_up.older.keys().next_back()?.epoch;
@@ -139,12 +142,12 @@ impl LogWatermarks {
         Some(end.unwrap_or(Position::START))
     }
 
-    /// Nothing of the logs goes while this lives.
+    /// Prevents the removal of any WAL until the returned guard is dropped.
     pub fn hold_log(&self) -> Hold {
         Hold::new(self, |inner| &inner.log_holds)
     }
 
-    /// Nothing that a checkpoint names is written over while this lives.
+    /// Prevents the overwriting of extents that a checkpoint refers to, until the returned guard is dropped.
     pub fn hold_extents(&self) -> Hold {
         Hold::new(self, |inner| &inner.extent_holds)
     }
@@ -157,7 +160,7 @@ impl LogWatermarks {
         self.0.extent_holds.load(Ordering::SeqCst) > 0
     }
 
-    /// The oldest transaction that a core keeps.
+    /// Publishes the oldest transaction that is open on a core. `None` means that the core has none.
     pub fn publish_open(&self, core: CoreId, oldest: Option<TxnId>) {
         let place = &self.0.open[usize::from(core.0)];
         let value = oldest.map_or(u64::MAX, |txn| txn.0);
@@ -166,14 +169,14 @@ impl LogWatermarks {
         }
     }
 
-    /// Transactions below this one are open nowhere.
+    /// Returns the oldest transaction that may be open on any core. All transactions with lower ids have ended.
     pub fn oldest_open(&self) -> TxnId {
         let all = self.0.open.iter().map(|o| o.load(Ordering::SeqCst));
         TxnId(all.min().unwrap_or(0))
     }
 }
 
-/// Keeps files of all cores as they are, for a backup. Dropping it ends that.
+/// A guard that keeps all cores from removing or overwriting data that a backup needs, until it is dropped.
 #[derive(Debug)]
 pub struct Hold {
     watermarks: LogWatermarks,

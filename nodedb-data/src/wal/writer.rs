@@ -38,7 +38,8 @@ use super::space::{NextSegment, Segment, Spare};
 use crate::inventory;
 use crate::io::{FileId, IoError, IoHandle, IoOp};
 
-/// A core's log; `T` is what a statement leaves for the moment when it is durable.
+/// The write-ahead log of a core. `T` is the value that a statement appends with its records and gets back once they are
+/// durable.
 pub struct Wal<T> {
     pub(super) io: Rc<IoHandle>,
     pub(super) config: WalConfig,
@@ -52,21 +53,22 @@ pub struct Wal<T> {
 
 pub(super) struct State<T> {
     group: Group<T>,
-    /// The group holds more than outcomes of transactions.
+    /// Whether the open commit group has records other than transaction outcomes.
     pub(super) has_statements: bool,
     /// Somebody waits for what the group holds.
     is_urgent: bool,
     /// The end of the last durable frame: where the next one goes.
     pub(super) durable: Position,
     next_sequence: u64,
-    /// `None` until there was space for the first one.
+    /// The segment being written. `None` until there is disk space for the first segment.
     pub(super) current: Option<Segment>,
     /// The ends of older chains, until they are logged.
     ends: Vec<ChainEnd>,
     pub(super) begun: bool,
     pub(super) next: NextSegment,
     pub(super) spare: Spare,
-    /// A preparation found no space, and not all that was wanted has been prepared since.
+    /// Whether the disk counts as full. It is set when a segment cannot be prepared for lack of space, and cleared when all
+    /// wanted segments are prepared.
     pub(super) is_full: bool,
     /// Free space when a segment was last prepared.
     pub(super) free_bytes: u64,
@@ -91,7 +93,7 @@ impl<T> State<T> {
 /// Counters since the chain began.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct WalStats {
-    /// Groups written and synced.
+    /// The number of commit groups that were written and synced.
     pub flushes: u64,
     pub frames: u64,
     pub records: u64,
@@ -99,7 +101,7 @@ pub struct WalStats {
     pub bytes: u64,
 }
 
-/// An append that was not taken; nothing of it is logged.
+/// An append that the WAL refused. None of its records are logged.
 #[derive(Debug)]
 pub struct Refused<T> {
     pub error: WalError,
@@ -109,17 +111,19 @@ pub struct Refused<T> {
 /// A flush that failed. Nothing in `abandoned` is durable as far as the log knows.
 #[derive(Debug)]
 pub struct FlushFailed<T> {
-    /// [`WalError::NoSpace`]: none of it will be found after a crash, and the log goes on from the
-    /// last durable frame; the LSNs and timestamps of what was abandoned are free again.
-    /// [`WalError::Failed`]: the outcome is unknown and the log takes nothing more.
+    /// The cause of the failure.
+    ///
+    /// After [`WalError::NoSpace`], no abandoned record will be found after a crash. The log continues from the last
+    /// durable frame, and the abandoned LSNs and timestamps are free again. After [`WalError::Failed`], the outcome is
+    /// unknown and the log refuses all appends.
     pub error: WalError,
-    /// What was in flight or appended since, in log order.
+    /// The values of the appends that were in the failed flush or came after it, in log order.
     pub abandoned: Vec<T>,
 }
 
 impl<T> Wal<T> {
-    /// Begins a chain: makes its first segment and logs durably where older chains end. Where
-    /// there is no space for that, the first flush that finds some begins it, see [`Wal::begun`].
+    /// Begins a WAL chain: creates its first segment and durably logs the ends of older chains. If the disk is full, the
+    /// first flush that finds space does this instead; see [`Wal::begun`].
     pub async fn create(
         io: Rc<IoHandle>,
         config: WalConfig,
@@ -171,29 +175,30 @@ impl<T> Wal<T> {
         }
     }
 
-    /// Waits until the chain has begun: what it logged of the older ones is durable.
+    /// Waits until the chain has begun, which means that it has durably logged the ends of older chains.
     pub async fn begun(&self) {
         let is_begun = || self.has_begun().then_some(());
         self.changed.until(is_begun).await;
     }
 
-    /// False while there has been no space for the chain's first segment.
+    /// Whether the chain has begun. It is false until there is disk space for the first segment.
     pub fn has_begun(&self) -> bool {
         self.state.borrow().begun
     }
 
-    /// Adds the records of one statement to the open group. They become durable with the flush
-    /// that follows, whole or not at all, and `value` comes back from it.
+    /// Adds the records of one statement to the open commit group. The next flush makes them durable atomically and returns
+    /// `value`.
     ///
-    /// Fails with [`WalError::TooLarge`], with [`WalError::Full`] (see [`Wal::room`]) and, after a
-    /// failure, with [`WalError::Failed`].
+    /// Fails with [`WalError::TooLarge`], with [`WalError::Full`] (see [`Wal::room`]) and, after a failure, with
+    /// [`WalError::Failed`].
     pub fn append(&self, records: &[Record<'_>], value: T) -> Result<(), Refused<T>> {
         self.add(records, value)?;
         self.state.borrow_mut().has_statements = true;
         Ok(())
     }
 
-    /// The same for the outcome of a transaction, which is also taken on a full disk.
+    /// Appends the records of a transaction's outcome. Unlike the records of [`Wal::append`], they are logged even on a
+    /// full disk.
     pub fn append_outcome(&self, records: &[Record<'_>], value: T) -> Result<(), Refused<T>> {
         self.add(records, value)
     }
@@ -219,21 +224,21 @@ impl<T> Wal<T> {
         Ok(())
     }
 
-    /// Waits until a statement whose records take `record_bytes` (see [`Record::encoded_bytes`])
-    /// is not refused as [`WalError::Full`]. Another task may take the room first.
+    /// Waits until the open commit group has room for records of `record_bytes` bytes (see [`Record::encoded_bytes`]). An
+    /// append can still fail with [`WalError::Full`] if another task takes the room first.
     pub async fn room(&self, record_bytes: usize) {
         self.changed
             .until(|| self.has_room(record_bytes).then_some(()))
             .await;
     }
 
-    /// Whether [`Wal::room`] would return at once.
+    /// Whether [`Wal::room`] would return at once: the open commit group has room for the records, or the log has failed.
     pub fn has_room(&self, record_bytes: usize) -> bool {
         let state = self.state.borrow();
         state.failure.is_some() || state.group.has_room(FRAME_HEADER_BYTES + record_bytes)
     }
 
-    /// Waits until there is something to flush, or the log has failed and a flush would say so.
+    /// Waits until there are records to flush, or the log has failed. A flush then reports that failure.
     pub async fn ready(&self) {
         self.appended
             .until(|| {
@@ -243,7 +248,7 @@ impl<T> Wal<T> {
             .await;
     }
 
-    /// Says that somebody waits for what has been appended.
+    /// Marks the next flush as urgent, because a caller waits for the appended records.
     pub fn hurry(&self) {
         let mut state = self.state.borrow_mut();
         if !state.is_urgent && !state.group.is_empty() {
@@ -262,10 +267,10 @@ impl<T> Wal<T> {
         self.appended.until(is_due).await;
     }
 
-    /// Writes and syncs what has been appended, as far as it fits the segment, and returns what
-    /// is durable now, in log order; nothing when nothing was appended.
+    /// Writes and syncs the appended records that fit into the segment. Returns the values of the appends that are now
+    /// durable, in log order; the list is empty if nothing was appended.
     ///
-    /// One task flushes: a second flush beside one in flight is a mistake and panics.
+    /// Only one task may flush. Panics if another flush is in flight.
     pub async fn flush(&self) -> Result<Vec<Durable<T>>, FlushFailed<T>> {
         assert!(
             !self.flushing.replace(true),
@@ -291,7 +296,7 @@ impl<T> Wal<T> {
         self.changed.notify();
     }
 
-    /// True once after the last write: an idle core should [`Wal::seal`].
+    /// Whether the core is idle and should call [`Wal::seal`]. That is needed once after the last write.
     pub fn needs_seal(&self) -> bool {
         let state = self.state.borrow();
         if state.sealed || state.failure.is_some() {
@@ -303,8 +308,8 @@ impl<T> Wal<T> {
         is_idle && (has_room || !state.is_full)
     }
 
-    /// Writes a frame that names the durable end, if [`Wal::needs_seal`]. It is a flush, called by
-    /// the task that flushes: what was appended since comes back as well.
+    /// Writes a frame that records the durable end of the log, if [`Wal::needs_seal`]. This is a flush: only the flushing
+    /// task may call it, and it also returns the values appended in the meantime.
     pub async fn seal(&self) -> Result<Vec<Durable<T>>, FlushFailed<T>> {
         if !self.needs_seal() {
             return Ok(Vec::new());
@@ -327,7 +332,7 @@ impl<T> Wal<T> {
         Ok(flushed)
     }
 
-    /// Ends [`Wal::prepare_segments`] and closes the files. What was appended must be flushed.
+    /// Ends [`Wal::prepare_segments`] and closes the files. The caller must have flushed all appended records.
     pub async fn close(&self) -> Result<(), WalError> {
         self.state.borrow_mut().closed = true;
         self.changed.notify();
@@ -342,17 +347,17 @@ impl<T> Wal<T> {
         Ok(())
     }
 
-    /// Why the log takes nothing more, if it does not.
+    /// Returns the I/O error after which the log refuses appends, or `None` if the log has not failed.
     pub fn failure(&self) -> Option<IoError> {
         self.state.borrow().failure
     }
 
-    /// Where the durable part ends; where a checkpoint that covers all of it would say to go on.
+    /// The end of the durable part of the log. Replay starts here after a checkpoint that covers all of that part.
     pub fn durable_end(&self) -> Position {
         self.state.borrow().durable
     }
 
-    /// The chain as far as it is durable, for a [`super::ChainReader`] beside the writer.
+    /// Describes the durable part of the chain, so that a [`super::ChainReader`] can read it while writing continues.
     pub fn chain(&self) -> Chain {
         let state = self.state.borrow();
         Chain {
@@ -381,13 +386,13 @@ impl<T> Wal<T> {
         used.sum::<u64>() + u64::from(ready) + u64::from(spare)
     }
 
-    /// All older chains are gone, so the ends in the first segment are needed no more.
+    /// Records that all older chains were removed. The first segment, which logs their ends, may then be released.
     pub fn older_chains_released(&self) {
         self.state.borrow_mut().holds_ends = false;
     }
 
-    /// Removes segments that lie wholly before `position`, except the one in use and, while older
-    /// chains exist, the first one, which names their ends.
+    /// Removes the segments that lie wholly before `position`, except the one in use. While older chains exist, the first
+    /// segment is kept too, because it logs their ends.
     pub async fn release_before(&self, position: Position) -> Result<(), WalError> {
         let unneeded: Vec<u32> = {
             let state = self.state.borrow();

@@ -26,7 +26,7 @@ pub use window::Window;
 /// Bytes of a change beside its key and images, in memory.
 const EVENT_OVERHEAD: usize = 128;
 
-/// How much the bus holds, bytes as stored.
+/// The memory limits of the event bus, in bytes of events in their stored form.
 #[derive(Clone, Copy, Debug)]
 pub struct BusLimits {
     pub window_bytes: usize,
@@ -42,18 +42,18 @@ impl Default for BusLimits {
     }
 }
 
-/// Where a reader finds what it wants next.
+/// The result of [`Bus::next`], which tells a reader where its next events are.
 #[derive(Debug)]
 pub enum Next {
-    /// Here, and where to go on.
+    /// The events are in the in-memory window. Holds their batches and the position at which to continue.
     Window(Vec<Arc<EventBatch>>, EventPosition),
-    /// In the log, as far as this.
+    /// The events must be read from the WAL, up to but excluding the commit `before`.
     Log { before: CommitTs },
-    /// Nothing is final from there on yet.
+    /// No events from the reader's position on are final yet, so the reader must wait.
     Wait,
 }
 
-/// The rings' ends and what came out of them.
+/// The event bus, which merges the cores' event rings into one total order and keeps the newest events in memory.
 pub struct Bus {
     ends: EventEnds,
     clock: Arc<Clock>,
@@ -67,7 +67,7 @@ pub struct Bus {
 }
 
 impl Bus {
-    /// A bus over cores that have recovered: what was committed before is in the log.
+    /// Creates the event bus after the cores have recovered. Earlier commits are available only from the WAL.
     pub fn new(ends: EventEnds, clock: Arc<Clock>, limits: BusLimits) -> Bus {
         let start = CommitTs(clock.now().0 + 1);
         Bus {
@@ -81,22 +81,22 @@ impl Bus {
         }
     }
 
-    /// Every commit below this is final.
+    /// The timestamp below which all commits are final: no more of their events can arrive.
     pub fn final_before(&self) -> CommitTs {
         self.final_before
     }
 
-    /// The newest final events.
+    /// The in-memory window with the newest final events.
     pub fn window(&self) -> &Window {
         &self.window
     }
 
-    /// The last timestamp given.
+    /// The latest timestamp that the commit clock has issued.
     pub fn now(&self) -> CommitTs {
         self.clock.now()
     }
 
-    /// Takes what is in the rings. True when more is final than before.
+    /// Moves all events out of the cores' rings into the bus. Returns true if [`Bus::final_before`] has advanced.
     pub fn drain(&mut self) -> bool {
         let final_before = self.mark();
         for core in 0..self.ends.events.len() {
@@ -118,12 +118,13 @@ impl Bus {
         advanced
     }
 
-    /// Whether a drain would do anything; looked at before sleeping.
+    /// Whether [`Bus::drain`] has any work to do. The event plane checks this before it sleeps.
     pub fn has_news(&self) -> bool {
         self.mark() > self.final_before || self.ends.events.iter().any(|ring| !ring.is_empty())
     }
 
-    /// What a reader of `collection` gets at `from`, below `before`.
+    /// Looks for the events of `collection` from the position `from` on and below the commit `before`. Returns them if they
+    /// are in memory, and otherwise tells the reader to read the WAL or to wait.
     pub fn next(
         &self,
         collection: CollectionId,
@@ -189,7 +190,7 @@ impl Bus {
     }
 }
 
-/// Where a batch stands in the order.
+/// Returns the position of a batch in the total order of events.
 pub fn position(batch: &EventBatch) -> EventPosition {
     EventPosition {
         commit_ts: batch.commit_ts,

@@ -9,7 +9,8 @@ use nodedb_types::{CollectionId, CommitTs};
 
 use super::{batch_bytes, position};
 
-/// Every batch of the commits from [`Window::start`] up to the final mark of the bus.
+/// The in-memory window of recent events. It has every batch of the commits from [`Window::start`] up to the last final
+/// commit.
 pub struct Window {
     start: CommitTs,
     batches: VecDeque<Arc<EventBatch>>,
@@ -27,13 +28,12 @@ impl Window {
         }
     }
 
-    /// Commits before this are in the log only.
+    /// The commit timestamp at which the window starts. Earlier commits are only in the WAL.
     pub fn start(&self) -> CommitTs {
         self.start
     }
 
-    /// Adds the next batch in order and forgets whole commits, the oldest first, while there is
-    /// too much.
+    /// Appends the next batch in order. While the window exceeds its size limit, it evicts whole commits, oldest first.
     pub fn push(&mut self, batch: EventBatch) {
         debug_assert!(
             self.batches
@@ -54,7 +54,7 @@ impl Window {
         }
     }
 
-    /// Forgets everything: what comes before `start` is in the log only.
+    /// Empties the window. Commits before `start` are then available only from the WAL.
     pub fn restart(&mut self, start: CommitTs) {
         self.batches.clear();
         self.bytes = 0;
@@ -67,10 +67,11 @@ impl Window {
         self.batches.range(at..).map(|batch| &**batch)
     }
 
-    /// Batches with changes of `collection` from `from` on and below `before`, about `bytes_max`
-    /// bytes of them, and the position behind the last; `None` when there are no more. The position
-    /// never lies between two parts: the log counts those in its own way, and may be asked to go on
-    /// from there.
+    /// Returns about `bytes_max` bytes of batches that change `collection`, from the position `from` on and below the
+    /// commit `before`. Also returns the position at which to continue, or `None` if there are no more batches.
+    ///
+    /// That position is never between two parts of a batch, because the reader may continue in the WAL, which numbers parts
+    /// differently.
     pub fn read(
         &self,
         collection: CollectionId,

@@ -44,7 +44,7 @@ fn area(bounds: [f64; 4], watch: u64) -> Area {
     GeomWithData::new(Rectangle::from_aabb(envelope(bounds)), watch)
 }
 
-/// The same clause without empty intervals, and with those that overlap merged.
+/// Normalizes a clause by removing its empty intervals and merging its overlapping ones.
 fn disjoint(clause: Clause) -> Clause {
     let mut groups: Vec<(Dimension, Vec<(u128, u128)>)> = Vec::new();
     let mut terms = Vec::new();
@@ -114,7 +114,7 @@ impl Index {
         }
     }
 
-    /// Of clauses that are equally crowded, the first is taken.
+    /// Indexes a watch by the clause that it shares with the fewest other watches. On a tie, the first such clause is used.
     pub(super) fn insert(&mut self, watch: u64, clauses: Vec<Clause>) {
         let crowd = |clause: &Clause| clause.iter().map(|term| self.crowd(term)).max();
         let Some(clause) = clauses.into_iter().map(disjoint).min_by_key(crowd) else {
@@ -156,7 +156,7 @@ impl Index {
         }
     }
 
-    /// The watches that a stored row may concern, ascending.
+    /// Returns the ids of the watches that a stored row may affect, in ascending order.
     pub(super) fn concerned(&self, row: &[u8]) -> Vec<u64> {
         let mut found = Vec::from_iter(self.unindexed.iter().copied());
         for regions in &self.dimensions {

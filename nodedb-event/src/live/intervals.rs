@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The level of an interval's node, one of its ends, and its owner.
 type Entry = (u32, u128, u64);
 
-/// An owner must not have the same interval twice, nor two that overlap.
+/// A set of intervals that finds the intervals containing a point. The intervals of one owner must not repeat or overlap.
 #[derive(Default)]
 pub(super) struct Intervals {
     by_low: BTreeSet<Entry>,
@@ -53,7 +53,7 @@ impl Intervals {
         self.by_low.iter().map(|(_, _, owner)| *owner)
     }
 
-    /// The owners of the intervals that hold a point.
+    /// Iterates over the owners of the intervals that contain `point`.
     pub(super) fn holding(&self, point: u128) -> impl Iterator<Item = u64> {
         self.levels.keys().flat_map(move |&level| {
             let below = u128::MAX.checked_shr(u128::BITS - level).unwrap_or(0);

@@ -26,7 +26,8 @@ use index::Index;
 
 /// Events and deliveries after which a step ends at the next commit, so that the plane's other tasks run.
 const STEP_WORK: usize = 1024;
-/// The same within a commit. Beyond it, all queries of the tables that the commit has changed are marked as stale.
+/// The maximum number of events and deliveries of a step, enforced even within a commit. Beyond it, all live queries on the
+/// tables that the commit changed are marked as stale.
 const STEP_WORK_MAX: usize = 100_000;
 
 pub enum Command {
@@ -34,7 +35,7 @@ pub enum Command {
     Unwatch(WatchId),
 }
 
-/// Control's handle to the task. Clones share it.
+/// The control plane's handle to the task that routes changes to live queries. Clones share the task.
 #[derive(Clone)]
 pub struct Router {
     commands: mpsc::Sender<Command>,
@@ -184,7 +185,7 @@ impl Watches {
     }
 }
 
-/// The task. It runs until control has dropped its handles.
+/// Runs the task that routes committed changes to live queries, until the control plane has dropped all its handles.
 pub(crate) async fn route(shared: Rc<Shared>, mut commands: mpsc::Receiver<Command>) {
     let mut watches = Watches::default();
     let mut next = shared.bus.borrow().window().start();

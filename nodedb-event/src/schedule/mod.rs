@@ -110,7 +110,7 @@ impl Scheduler {
         }
     }
 
-    /// Submits nothing more, and asks running work to end early.
+    /// Stops submitting jobs, and asks running jobs to end early.
     pub fn stop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }

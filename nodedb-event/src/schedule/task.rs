@@ -22,12 +22,12 @@ impl SchedulerHandle {
         SchedulerHandle { is_started }
     }
 
-    /// See [`Scheduler::start`].
+    /// Starts the scheduler; see [`Scheduler::start`].
     pub fn start(&self) {
         self.is_started.send_replace(true);
     }
 
-    /// See [`Scheduler::stop`]. It does not wait for running work.
+    /// Stops the scheduler without waiting for running work; see [`Scheduler::stop`].
     pub fn stop(&self) {
         self.is_started.send_replace(false);
     }

@@ -10,7 +10,7 @@ use nodedb_bridge::port::{StreamEvent, TableVersion};
 use nodedb_types::row::RowView;
 use nodedb_types::{ActorId, DataType, Failure, Result, SqlState, Value, budget, json, key};
 
-/// The event with which a version of the table begins.
+/// Returns the stream event that announces a new version of a table, if the version has one.
 pub fn table_event(version: &TableVersion) -> Option<StreamEvent> {
     Some(StreamEvent {
         commit_ts: version.since,
@@ -24,7 +24,7 @@ pub fn table_event(version: &TableVersion) -> Option<StreamEvent> {
     })
 }
 
-/// About a page of changes that are not rendered yet.
+/// A group of changes, about one page in size, that are not yet rendered as stream events.
 pub struct Piece {
     render: Arc<Render>,
     table_event: Option<StreamEvent>,
@@ -45,7 +45,7 @@ impl Piece {
         self.table_event.is_none() && self.changes.is_empty()
     }
 
-    /// Adds the change at this position of a batch. Returns about how many bytes its text will have.
+    /// Adds the change at position `at` of a batch. Returns the approximate size of its rendered text, in bytes.
     pub fn add(&mut self, batch: &Arc<EventBatch>, at: usize, ordinal: u32) -> usize {
         self.changes.push((batch.clone(), at, ordinal));
         let event = &batch.events[at];
@@ -54,7 +54,7 @@ impl Piece {
         event.key.len() + bytes.sum::<usize>()
     }
 
-    /// The events that the reader sees.
+    /// Renders the changes that the reader may see as stream events.
     pub async fn events(self, delegate: &Delegate) -> Result<Vec<StreamEvent>> {
         match self.render.seen.is_some() && !self.changes.is_empty() {
             true => delegate.clone().run(move || self.rendered()).await,

@@ -9,7 +9,7 @@ use nodedb_planner::relational::Graph;
 /// Longest name in characters; the rest of a computed column's expression is left out.
 const NAME_LENGTH_MAX: usize = 60;
 
-/// Names of all columns of a plan. One that is computed is called by its expression.
+/// The display names of all columns of a plan. A computed column is named by its expression.
 #[derive(Default)]
 pub(super) struct Names {
     columns: BTreeMap<ColumnId, String>,

@@ -62,7 +62,7 @@ fn scale_of(arrow: &Arrow) -> u8 {
     }
 }
 
-/// An open numeric as the library carries it.
+/// Converts a `numeric` without a fixed scale to a DataFusion scalar.
 pub(super) fn open_numeric(value: Option<Numeric>) -> ScalarValue {
     ScalarValue::LargeBinary(value.as_ref().map(Numeric::to_bytes))
 }
@@ -317,7 +317,7 @@ impl AggregateUDFImpl for Exact {
     }
 }
 
-/// The sum of integers or numerics of one Arrow type, and how many they are.
+/// The running sum and count of integers or numerics of one Arrow type.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExactSum {
     /// In units of the values' scale, or [`NAN`]. Fewer than 2^64 values cannot overflow it.
@@ -384,7 +384,8 @@ impl ExactSum {
         Ok(())
     }
 
-    /// The sum or the average of values of a type; `None` when there are none.
+    /// Returns the sum, or the average if `average` is set. `of` is the Arrow type of the values. `None` if no value was
+    /// added.
     pub(super) fn value(&self, of: &Arrow, average: bool) -> nodedb_types::Result<Option<Numeric>> {
         let total = match self.sum {
             _ if self.count == 0 => return Ok(None),
@@ -452,7 +453,7 @@ impl Accumulator for Running {
     }
 }
 
-/// The same for many groups at once.
+/// The accumulator of exact sums or averages for many groups at once.
 #[derive(Debug)]
 struct RunningGroups {
     average: bool,

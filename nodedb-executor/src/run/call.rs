@@ -18,11 +18,13 @@ use super::error::wrap;
 use super::operator::{Input, operator};
 use super::threads;
 
-/// The session's port, as an extension of a query's task.
+/// The interface through which operators ask the session to run routines. It is stored as an extension of the query's task
+/// context.
 pub(super) struct Port(pub Arc<dyn Routines>);
 
 impl Port {
-    /// Fails with 0A000 in a statement whose session does not serve calls.
+    /// Returns the port for routine calls from a task context. Fails with 0A000 if the statement's session does not serve
+    /// such calls.
     pub(super) fn of(context: &TaskContext) -> Result<Arc<Port>> {
         let port = context.session_config().get_extension();
         port.ok_or_else(|| wrap(Failure::unsupported("calling a routine in this statement")))
@@ -57,7 +59,8 @@ impl Routines for Port {
     }
 }
 
-/// As [`super::cell::compute`], for plain cells.
+/// Creates an operator that filters rows and computes columns with expressions that call routines. It is like
+/// [`super::cell::compute`], but only for cells in the plain form.
 pub(super) fn compute(input: Input, computed: Computed, schema: SchemaRef) -> Input {
     let cells = computed
         .cells

@@ -21,20 +21,20 @@ use super::operator::{Input, operator};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
-    /// As it is.
+    /// The value is left unchanged.
     Plain,
-    /// Equal bits for equal values, of the same type: what is grouped by and shown.
+    /// The value keeps its type, but equal values get equal bits. It is used for grouping keys that are also output.
     Canonical,
-    /// Equal bits for equal values, in SQL's order: what is grouped, sorted or matched by.
+    /// Equal values get equal bits, and the bits sort in SQL order. It is used for grouping, sorting and matching.
     Key,
-    /// A float as an integer in its order, and back.
+    /// A float is converted to an integer with the same sort order. `OfRank` converts it back.
     Rank,
     OfRank,
-    /// As another Arrow type, by Arrow's cast.
+    /// The value is converted to this type with Arrow's cast.
     As(DataType),
 }
 
-/// A column that is computed.
+/// A computed column: an expression and the form in which its values are produced.
 #[derive(Clone, Debug)]
 pub(super) struct Cell {
     pub expr: Expr,
@@ -71,12 +71,12 @@ impl Cell {
     }
 }
 
-/// Cells and conditions over an input's columns.
+/// An optional filter condition and the output columns to compute from an input's columns.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Computed {
-    /// Rows for which it is not true are left out.
+    /// The filter condition. Only rows for which it is true are kept.
     pub condition: Option<Expr>,
-    /// `None`: the input's columns as they are.
+    /// The output columns to compute. With `None`, the input's columns pass unchanged.
     pub cells: Option<Vec<Cell>>,
 }
 
@@ -121,14 +121,14 @@ impl Computed {
     }
 }
 
-/// The schema of cells, named by position.
+/// Returns the Arrow schema of computed columns, each named by its position.
 pub(super) fn schema_of_cells(cells: &[Cell]) -> SchemaRef {
     let fields = cells.iter().enumerate();
     let fields = fields.map(|(i, cell)| Field::new(i.to_string(), cell.arrow_type(), true));
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
 }
 
-/// The rows of an input under a condition, with columns computed of them.
+/// Creates an operator that filters the input's rows and computes columns from them.
 pub(super) fn compute(input: Input, computed: Computed) -> Input {
     let schema = match &computed.cells {
         Some(cells) => schema_of_cells(cells),
@@ -152,7 +152,7 @@ pub(super) fn compute(input: Input, computed: Computed) -> Input {
     })
 }
 
-/// The rows of an input, each as a batch of its own.
+/// Creates an operator that emits each input row as a separate batch.
 pub(super) fn single_rows(input: Input) -> Input {
     let schema = input.schema();
     operator("Single Rows", vec![input], schema, |inputs, context| {

@@ -23,7 +23,7 @@ struct Centroid {
     signature: Signature,
 }
 
-/// The function over vectors of the type `of`, whose result has the same type.
+/// Creates the `sum` or `avg` aggregate for vectors of the type `of`. The result has the same type.
 pub(super) fn of(average: bool, of: DataType) -> Arc<AggregateUDF> {
     Arc::new(AggregateUDF::from(Centroid {
         average,
@@ -78,7 +78,7 @@ pub(super) struct Total {
 }
 
 impl Total {
-    /// Of vectors of the type `of`.
+    /// Creates an empty running sum or average of vectors of the type `of`.
     pub(super) fn new(average: bool, of: DataType) -> Total {
         Total {
             average,

@@ -63,7 +63,7 @@ pub(super) fn is_collecting(kind: AggregateKind) -> bool {
     ) || kind.is_json()
 }
 
-/// The function for a call; its arguments are those of the call and then the keys of its order.
+/// Creates the DataFusion aggregate for a call. It takes the call's arguments, followed by its `ORDER BY` keys.
 pub(super) fn of(call: &AggregateCall) -> Arc<AggregateUDF> {
     Arc::new(AggregateUDF::from(Collect::new(call)))
 }
@@ -183,7 +183,7 @@ impl Collected {
         }
     }
 
-    /// For the values of a call.
+    /// Creates an empty state that collects the values of an aggregate call.
     pub(super) fn of(call: &AggregateCall) -> Collected {
         Collected::new(Arc::new(Collect::new(call)))
     }

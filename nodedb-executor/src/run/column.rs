@@ -89,7 +89,7 @@ impl Column {
         })
     }
 
-    /// Of values in the form that [`super::key::of`] gives them.
+    /// Creates a column from an array that is already in the key form of [`super::key::of`].
     pub(super) fn of_keys(array: &ArrayRef, data_type: DataType) -> Result<Column> {
         match data_type {
             DataType::Interval => Ok(Column::Wide(
@@ -100,13 +100,13 @@ impl Column {
         }
     }
 
-    /// Whether each row is NULL, as a column of its own.
+    /// Creates a column that has 1 for each NULL row and 0 for each other row.
     pub(super) fn of_nulls(nulls: Option<&NullBuffer>, rows: usize) -> Column {
         let is_null = |row| i64::from(nulls.is_some_and(|nulls| nulls.is_null(row)));
         Column::Word((0..rows).map(is_null).collect::<Vec<_>>().into())
     }
 
-    /// With one and the same value for all NULLs.
+    /// Sets all NULL rows to the same value, so that they compare and hash as equal.
     pub(super) fn cleared(self, nulls: Option<&NullBuffer>) -> Column {
         let Some(nulls) = nulls else { return self };
         fn clear<T: Copy + Default>(values: &[T], nulls: &NullBuffer) -> Vec<T> {
@@ -132,7 +132,7 @@ impl Column {
         }
     }
 
-    /// Bytes of its values.
+    /// The size of the column's values, in bytes.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Column::Word(values) => values.len() * size_of::<i64>(),
@@ -145,7 +145,7 @@ impl Column {
         }
     }
 
-    /// Whether it holds the array's own bytes, so that it takes no memory beside the array.
+    /// Whether the column shares its buffer with `array`, and so needs no memory of its own.
     pub(super) fn is_shared_with(&self, array: &ArrayRef) -> bool {
         let own = match self {
             Column::Word(values) => values.inner(),
@@ -159,7 +159,7 @@ impl Column {
             .any(|b| b.data_ptr() == own.data_ptr())
     }
 
-    /// Adds the values to the hashes of their rows.
+    /// Mixes each row's value into that row's hash.
     pub(super) fn mix_into(&self, hashes: &mut [u64]) {
         match self {
             Column::Word(values) => {
@@ -242,14 +242,14 @@ fn widened<T: ArrowPrimitiveType>(array: &ArrayRef, widen: impl Fn(T::Native) ->
     Column::Word(values.iter().map(|v| widen(*v)).collect::<Vec<_>>().into())
 }
 
-/// The bits of a float, those of a negative one turned over but for the sign.
+/// Maps a float to an integer with the same sort order. For a negative float, all bits but the sign are inverted.
 pub(super) fn rank(v: f64) -> i64 {
     // Minus zero plus zero is zero.
     let bits = (one_nan_f64(v) + 0.0).to_bits() as i64;
     bits ^ ((bits >> 63) & i64::MAX)
 }
 
-/// The float of a rank.
+/// Converts an integer from [`rank`] back to its float.
 pub(super) fn ranked(rank: i64) -> f64 {
     f64::from_bits((rank ^ ((rank >> 63) & i64::MAX)) as u64)
 }
@@ -350,10 +350,10 @@ fn push_document(text: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// What every hash begins with.
+/// The initial value of every row hash.
 pub(super) const SEED: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The two halves of a product folded together (as wyhash mixes).
+/// Mixes a value into a hash, by combining the two halves of a 128-bit product with XOR, as wyhash does.
 pub(super) fn mixed(hash: u64, value: u64) -> u64 {
     let product = u128::from(hash ^ value) * 0xe703_7ed1_a0b4_28db;
     (product as u64) ^ (product >> 64) as u64

@@ -12,7 +12,8 @@ use nodedb_types::{Failure, Result};
 
 use super::{ScanItem, ScanStream};
 
-/// Items with the position of the core that sent them; a failure is the last.
+/// The merged stream of the cores' replies to one scan. Each item comes with the position of its core. A failure ends the
+/// stream.
 pub(super) struct Cores {
     /// By position; none where the stream has ended.
     streams: Vec<Option<ScanStream>>,

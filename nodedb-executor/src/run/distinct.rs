@@ -8,7 +8,8 @@ use arrow::datatypes::{DataType as Arrow, Field, FieldRef};
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::Accumulator;
 
-/// Keeps what it has seen of one column; `inner` is given all of it at the end.
+/// An accumulator for `DISTINCT` aggregates. It collects the distinct values of one column and passes them to `inner` at
+/// the end.
 #[derive(Debug)]
 pub(super) struct Distinct {
     pub values: HashSet<ScalarValue>,
@@ -25,7 +26,7 @@ impl Distinct {
         }
     }
 
-    /// What travels between stages: the values as one list.
+    /// Returns the fields of the state that is passed between aggregation stages: one list of the distinct values.
     pub(super) fn state_fields(name: &str, data_type: &Arrow) -> Vec<FieldRef> {
         let item = Arc::new(Field::new_list_field(data_type.clone(), true));
         vec![Arc::new(Field::new(

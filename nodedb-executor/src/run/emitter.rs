@@ -13,7 +13,8 @@ use arrow::array::RecordBatch;
 use datafusion_common::Result;
 use futures::{FutureExt, Stream, stream};
 
-/// Work of one poll, in units of about 10 ns: 0.5 ms. One step may add as much again.
+/// The work budget of one poll, in units of about 10 ns, which makes 0.5 ms. The last step may exceed it by the same
+/// amount.
 pub(super) const WORK_PER_POLL: usize = 50_000;
 
 #[cfg(test)]
@@ -76,8 +77,8 @@ async fn end_poll(wake: bool) {
     .await;
 }
 
-/// The batches of a function. An error ends the stream; the function's state is dropped with its
-/// end.
+/// Runs an async function as a stream of the batches that it emits. An error ends the stream. The function's state is
+/// dropped as soon as the function ends.
 pub(super) fn stream_of<F>(
     start: impl FnOnce(Arc<Emitter>) -> F,
 ) -> impl Stream<Item = Result<RecordBatch>> + Send

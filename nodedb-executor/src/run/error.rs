@@ -5,12 +5,12 @@ use nodedb_types::{Failure, SqlState};
 
 use super::temporary::of_io;
 
-/// Carries a failure through DataFusion.
+/// Wraps a failure in a DataFusion error, so that it can pass through DataFusion.
 pub(super) fn wrap(failure: Failure) -> DataFusionError {
     DataFusionError::External(Box::new(failure))
 }
 
-/// The failure behind an error; DataFusion's own are told apart by kind, not by text.
+/// Converts a DataFusion error to a failure. DataFusion's own errors are classified by their kind, not by their text.
 pub(super) fn unwrap(error: DataFusionError) -> Failure {
     match error.find_root() {
         DataFusionError::External(inner) => match inner.downcast_ref::<Failure>() {

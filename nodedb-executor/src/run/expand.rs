@@ -26,7 +26,7 @@ const VALUES_MAX: usize = 1 << 20;
 /// Rows that a batch has at least before it is given, if there are so many.
 const BATCH_ROWS: usize = 8192;
 
-/// A call whose arguments are over the input's positions.
+/// A call of a set-returning function. Its arguments refer to the input's columns by position.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub kind: SetCallKind,
@@ -49,7 +49,8 @@ impl Call {
     }
 }
 
-/// The input's columns, then one for each call.
+/// Creates the operator that expands set-returning calls. It outputs the input's columns, followed by one column for each
+/// call.
 pub(super) fn expand(input: Input, calls: Vec<Call>) -> Input {
     let first = input.schema().fields().len();
     let mut fields: Vec<Field> = input
@@ -158,7 +159,7 @@ impl Expansion {
         Ok(())
     }
 
-    /// The same row with one piece of the result of its only call.
+    /// Returns an expansion of the same input row that emits `piece`, a part of the result of its only call.
     fn with_piece(&self, piece: Vec<Value>) -> Expansion {
         Expansion {
             batch: self.batch.clone(),

@@ -16,7 +16,7 @@ use nodedb_types::{DataType, Value};
 
 use super::error::wrap;
 
-/// The function for a call of a fold.
+/// Creates the DataFusion aggregate that runs `fold` for an aggregate call.
 pub(super) fn of(fold: &'static Fold, call: &AggregateCall) -> Arc<AggregateUDF> {
     let state = fold.initial.iter().filter_map(Value::data_type_hint);
     Arc::new(AggregateUDF::from(Folding(Arc::new(Definition {

@@ -26,18 +26,18 @@ use super::operator::{Input, operator};
 use super::variance::{self, Statistic};
 use super::{aggregate, at_time, centroid, collect, fold, key, sketch};
 
-/// Columns that are computed for an aggregation, each once.
+/// The columns that are computed as the input of an aggregation, without duplicates.
 #[derive(Default)]
 pub(super) struct Cells(Vec<Cell>);
 
 impl Cells {
-    /// A column, as DataFusion refers to it.
+    /// Adds a computed column if it is new, and returns a DataFusion reference to it.
     pub(super) fn add(&mut self, expr: &Expr, form: Form) -> Arc<dyn PhysicalExpr> {
         let at = self.location(expr, form);
         Arc::new(Column::new(&at.to_string(), at))
     }
 
-    /// The position of a column.
+    /// Returns the position of a computed column, and adds the column if it is new or volatile.
     pub(super) fn location(&mut self, expr: &Expr, form: Form) -> usize {
         let known = |cell: &Cell| cell.form == form && cell.expr == *expr;
         let is_volatile = expr.any(|e| matches!(e, Expr::Volatile { .. }));
@@ -67,27 +67,28 @@ impl Cells {
     }
 }
 
-/// An expression over a column of an operator's output.
+/// Returns an expression that reads the column at position `at` of an operator's output.
 pub(super) fn output(at: usize, data_type: DataType) -> Expr {
     Expr::column(ColumnId(at as u32), data_type)
 }
 
-/// What is grouped by, over the input's positions.
+/// The grouping keys, which refer to the input's columns by position.
 pub(super) struct Keys {
     pub keys: Vec<Expr>,
     /// Positions of keys per grouping set; `None` for plain GROUP BY.
     pub sets: Option<Vec<Vec<usize>>>,
 }
 
-/// Keys and calls as DataFusion's aggregation takes them.
+/// The grouping keys and aggregate calls, in the form that DataFusion's aggregation takes.
 pub(super) struct Prepared {
-    /// What is computed first: the keys, then arguments and filters.
+    /// The columns that are computed before the aggregation: the keys, then the arguments and filters.
     pub cells: Cells,
     pub groups: Vec<(Arc<dyn PhysicalExpr>, String)>,
-    /// Those of the calls, then the first values of keys that their groups do not show.
+    /// The aggregate functions: one for each call, then a first-value aggregate for each key whose grouping form cannot be
+    /// output.
     pub functions: Vec<Arc<AggregateFunctionExpr>>,
     pub filters: Vec<Option<Arc<dyn PhysicalExpr>>>,
-    /// Whether each key is shown by what its groups are told apart by.
+    /// For each key, whether the form in which it is grouped can be output directly.
     pub shown: Vec<bool>,
 }
 
@@ -139,7 +140,7 @@ impl Prepared {
     }
 }
 
-/// The form in which a key is grouped by.
+/// Returns the form into which a key of this type is converted for grouping.
 pub(super) fn key_form(data_type: DataType) -> Form {
     match is_its_key(data_type) {
         true => Form::Plain,
@@ -147,7 +148,7 @@ pub(super) fn key_form(data_type: DataType) -> Form {
     }
 }
 
-/// Groups an input. Gives the keys in order, then the calls.
+/// Creates the operators that group an input. They output the keys in order, followed by the results of the calls.
 pub(super) fn group(input: Input, keys: Keys, calls: &[AggregateCall]) -> Result<Input> {
     let Prepared {
         cells,
@@ -201,8 +202,8 @@ pub(super) fn group(input: Input, keys: Keys, calls: &[AggregateCall]) -> Result
     })
 }
 
-/// The keys and the calls in their own types, from what the aggregation gives: the calls begin at
-/// `first_call`, the first values of keys that are not shown stand behind them.
+/// Converts the output of the aggregation to the keys and call results in their SQL types. In that output, the calls start
+/// at `first_call`. They are followed by the first values of the keys that are not `shown`.
 pub(super) fn results(
     grouped: Input,
     keys: &[DataType],
@@ -243,7 +244,7 @@ pub(super) fn results(
     )
 }
 
-/// The rows of a grouping, or those of its empty grouping sets where there was nothing to group.
+/// Passes on the rows of a grouping. If there was nothing to group, it emits one row for each empty grouping set instead.
 pub(super) fn or_totals(
     grouped: Input,
     rows: usize,
@@ -283,7 +284,7 @@ pub(super) fn or_totals(
     })
 }
 
-/// A call's result as its own type.
+/// Returns the computed column that converts an aggregate's result, at position `at`, to the call's result type.
 pub(super) fn result(call: &AggregateCall, at: usize) -> Cell {
     let form = match call.kind {
         kind if key::is_by_rank(kind, call.returns) => Form::OfRank,
@@ -298,7 +299,7 @@ pub(super) fn result(call: &AggregateCall, at: usize) -> Cell {
     Cell::new(output(at, given), form)
 }
 
-/// A call as DataFusion's aggregation takes it.
+/// An aggregate call in the form that DataFusion's aggregation takes.
 pub(super) struct Part {
     pub function: Arc<AggregateUDF>,
     pub arguments: Vec<Arc<dyn PhysicalExpr>>,

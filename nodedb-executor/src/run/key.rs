@@ -28,7 +28,7 @@ pub(super) fn type_of_key(data_type: &DataType) -> Arrow {
     }
 }
 
-/// Equal bits for equal values, of their own type.
+/// Normalizes an array so that equal values have equal bits. The type stays the same.
 pub(super) fn canonical(array: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
     if *data_type != DataType::Numeric(None) {
         return Ok(compare::canonical(array));
@@ -43,8 +43,8 @@ pub(super) fn canonical(array: &ArrayRef, data_type: &DataType) -> Result<ArrayR
     array_of(data_type, &values)
 }
 
-/// Aggregates that compare floats, which are given ranks and give a rank: DataFusion's grouped and
-/// plain aggregates differ about NaN.
+/// Whether an aggregate is `min` or `max` of floats. These run on integers with the same sort order, because DataFusion's
+/// grouped and ungrouped aggregates treat NaN differently.
 pub(super) fn is_by_rank(kind: AggregateKind, returns: DataType) -> bool {
     matches!(kind, AggregateKind::Min | AggregateKind::Max) && is_float(returns)
 }
@@ -66,7 +66,7 @@ fn turned_i32(bits: i32) -> i32 {
     bits ^ ((bits >> 31) & i32::MAX)
 }
 
-/// Floats as integers in their order.
+/// Converts floats to integers with the same sort order.
 pub(super) fn rank(array: &ArrayRef) -> ArrayRef {
     match array.data_type() {
         Arrow::Float32 => Arc::new(
@@ -83,7 +83,7 @@ pub(super) fn rank(array: &ArrayRef) -> ArrayRef {
     }
 }
 
-/// The floats of ranks.
+/// Converts the integers from [`rank`] back to floats.
 pub(super) fn ranked(array: &ArrayRef) -> ArrayRef {
     match array.data_type() {
         Arrow::Int32 => Arc::new(

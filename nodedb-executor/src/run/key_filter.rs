@@ -32,13 +32,13 @@ use super::operator::{Input, operator};
 /// Filters that go into one relation.
 const FILTERS_MAX: usize = 8;
 
-/// Rows are not needed unless the value of a column is among some keys.
+/// A runtime join filter: only rows whose value in a column is among the join's keys are needed.
 #[derive(Clone)]
 pub(super) struct KeyFilter {
     column: ColumnId,
     /// Of the keys. The column may have a narrower or a wider type.
     data_type: DataType,
-    /// Whether the keys are of selected rows. Those of a whole table seldom repay a test of each row.
+    /// Whether the keys come from filtered rows. The keys of a whole table seldom justify testing each row.
     pub is_selective: bool,
     /// A guess at the number of keys.
     pub likely_keys: f64,
@@ -57,7 +57,8 @@ impl KeyFilter {
         }
     }
 
-    /// The filters for one side of a join, each with the column of the first side that has its keys.
+    /// Creates the runtime filters for `side` of a join. Each comes with the column that supplies its keys, from the side
+    /// that is read first.
     pub(super) fn of_join(
         side: &Rel,
         (first, rows): (&Rel, f64),
@@ -81,7 +82,7 @@ impl KeyFilter {
         Arc::strong_count(&self.keys) > 1
     }
 
-    /// Whether it comes to a scan of the relation that can look its keys up.
+    /// Whether the filter can be pushed down to a scan in `rel` that can look up its keys.
     pub(super) fn is_looked_up_in(&self, rel: &Rel) -> bool {
         if let Rel::Scan(scan) = rel {
             return self.lookup(scan).is_some();
@@ -114,7 +115,8 @@ impl KeyFilter {
         }
     }
 
-    /// Replaces the keys for the scans that begin from now on. Without memory for them, all rows pass.
+    /// Replaces the filter's keys for scans that start later. If there is no memory for the keys, the filter passes all
+    /// rows.
     pub(super) fn set(&self, arrays: Vec<ArrayRef>, account: &Arc<MemoryAccount>) {
         *self.keys() = None;
         let none = JoinKeys::new(self.data_type, account.clone());
@@ -122,7 +124,8 @@ impl KeyFilter {
         *self.keys() = all.map(Arc::new);
     }
 
-    /// The same rows. When all are read, the values at position `at` are the filter's keys.
+    /// Passes the input's rows through unchanged, and collects the values of column `at`. They become the filter's keys
+    /// when the input ends.
     pub(super) fn watch(self, input: Input, at: usize, account: Arc<MemoryAccount>) -> Input {
         let schema = input.schema();
         operator("Join Keys", vec![input], schema, move |inputs, context| {
@@ -145,7 +148,7 @@ impl KeyFilter {
     }
 }
 
-/// Whether a relation has all rows of its collections.
+/// Whether a relation reads its collections completely, without a filter or a limit.
 pub(super) fn is_whole(rel: &Rel) -> bool {
     match rel {
         Rel::Scan(_)
@@ -175,7 +178,7 @@ fn equated(left: &Rel, right: &Rel, on: &Expr) -> Vec<(ColumnId, ColumnId)> {
     pairs.filter(|(l, r)| has(0, *l) && has(1, *r)).collect()
 }
 
-/// The filters that hold for one input of a relation, given those that hold for the relation.
+/// Pushes a relation's runtime filters down to one of its inputs. Returns the filters that are valid for that input.
 pub(super) fn below(rel: &Rel, input: &Rel, filters: &[KeyFilter]) -> Vec<KeyFilter> {
     let is_volatile = |e: &&Expr| e.is_volatile();
     if filters.is_empty() || rel.expressions().iter().any(is_volatile) {
@@ -238,7 +241,7 @@ pub(super) fn below(rel: &Rel, input: &Rel, filters: &[KeyFilter]) -> Vec<KeyFil
     moved.take(FILTERS_MAX).collect()
 }
 
-/// The filters that have reached a scan, and that it can use.
+/// The runtime filters that were pushed down to a scan and that the scan can use.
 #[derive(Clone, Default)]
 pub(super) struct ScanFilters(Option<Arc<Reached>>);
 
@@ -250,7 +253,7 @@ struct Reached {
 }
 
 impl ScanFilters {
-    /// For the scan below a chain of filters and projections.
+    /// Selects the filters that are usable by the scan below a chain of filter and projection operators.
     pub(super) fn new(graph: &Graph, rel: &Rel, filters: &[KeyFilter]) -> ScanFilters {
         match (rel, &rel.inputs()[..]) {
             _ if filters.is_empty() => ScanFilters::default(),
@@ -267,7 +270,7 @@ impl ScanFilters {
         }
     }
 
-    /// Adds the keys that are known by now to the scan's query.
+    /// Restricts the scan's query by the join keys that are known at this point.
     pub(super) fn narrow(&self, query: &mut SetQuery) -> Result<()> {
         let Some(reached) = self.0.as_deref() else {
             return Ok(());

@@ -30,12 +30,12 @@ const KEYS_MAX: usize = BITS_MAX / 16;
 const MEMORY_SHARE: usize = 16;
 /// Memory for an integer in its array and while it is sorted.
 const INTEGER_BYTES: usize = 32;
-/// The same for another key, beside three copies of its content.
+/// The memory for a key that is not an integer, in bytes, in addition to three copies of its content.
 const VALUE_BYTES: usize = 128;
 /// 2^64 divided by the golden ratio.
 const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// The values of a column, with NULLs and repetitions.
+/// The values of a join's key column, including NULLs and duplicates.
 pub(super) struct JoinKeys {
     arrays: Vec<ArrayRef>,
     data_type: DataType,
@@ -94,7 +94,7 @@ impl JoinKeys {
         Some(integers)
     }
 
-    /// The filter of integers, unless they are too many.
+    /// Returns a bitmap filter of the keys. `None` if they are not integers or are too many.
     pub(super) fn bitmap(&self) -> Option<Arc<KeySet>> {
         if self.len > threshold(KEYS_MAX, 2) {
             return None;
@@ -103,7 +103,8 @@ impl JoinKeys {
         self.bitmap.get_or_init(|| make().map(Arc::new)).clone()
     }
 
-    /// The keys of a column's type that equal one of them. `None` if the two are not compared within that type.
+    /// Converts the keys to sorted keys of the column type `of`, for an index lookup. Returns `None` if the two types are
+    /// not compared as `of`.
     pub(super) fn sorted(&self, of: DataType) -> Result<Option<SortedKeys>> {
         if is_integer(of)
             && let Some(integers) = self.integers()
@@ -127,7 +128,7 @@ pub(super) struct KeySet {
     factor: u64,
     shift: u32,
     words: Vec<u64>,
-    /// About which share of the numbers between the bounds are keys.
+    /// The approximate fraction of the integers between the least and the largest key that are keys.
     pub density: f64,
     _charge: Charge,
 }
@@ -173,7 +174,7 @@ impl KeySet {
     }
 }
 
-/// Whether the value of an integer column may be in a set.
+/// A row filter that tests whether the value of an integer column may be in a set of join keys.
 pub(super) struct KeyTest {
     /// A serializable transaction keeps its queries, and must not keep the memory of their joins. Without the
     /// set only the bounds are tested.
@@ -183,7 +184,7 @@ pub(super) struct KeyTest {
 }
 
 impl KeyTest {
-    /// `column`: the position in the collection.
+    /// Creates a test of a column against a key set. `column` is the column's position in the collection.
     pub(super) fn new(set: Arc<KeySet>, column: usize, name: String) -> KeyTest {
         let bounds = Bounds {
             column,

@@ -17,13 +17,12 @@ use nodedb_bridge::account::MemoryAccount;
 use super::error::wrap;
 use super::stop;
 
-/// Whether a request for memory failed because there is no more. It also fails when the query was
-/// cancelled.
+/// Whether an error means that memory is exhausted. A request for memory can also fail because the query was cancelled.
 pub(super) fn is_exhausted(error: &DataFusionError) -> bool {
     matches!(error.find_root(), DataFusionError::ResourcesExhausted(_))
 }
 
-/// A pool whose limit is the account's.
+/// A DataFusion memory pool that charges the statement's memory account and has that account's limit.
 pub(super) struct AccountPool {
     account: Arc<MemoryAccount>,
     /// Operators that can spill and have not ended.

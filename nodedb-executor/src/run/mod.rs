@@ -68,17 +68,17 @@ pub use outline::Outline;
 pub use temporary::{TemporaryFile, TemporaryFiles, TemporaryFilesConfig};
 pub use threads::{Executor, ExecutorConfig, RowStream};
 
-/// How the executor reads rows; control implements it for one statement.
+/// The interface through which the executor reads rows. The control plane implements it for one statement.
 pub trait Scans: Send + Sync {
-    /// Opens a set query on every core: one stream each. A ranking by text has had its round of
-    /// statistics when the streams start.
+    /// Starts a set query on every core, and returns one stream per core. For a full-text ranking, the statistics are
+    /// collected before the streams start.
     fn query(&self, query: SetQuery) -> BoxFuture<'static, Result<Vec<ScanStream>>>;
 
     /// Reads rows by key; missing keys give no row.
     fn get(&self, get: Get) -> BoxFuture<'static, Result<Vec<ScanStream>>>;
 }
 
-/// What a core sends for a scan. It ends after the last item or with a failure.
+/// The stream of one core's replies to a scan. It ends after the last item or with a failure.
 pub type ScanStream = BoxStream<'static, Result<ScanItem>>;
 
 #[derive(Debug)]
@@ -88,32 +88,31 @@ pub enum ScanItem {
     Report(Box<ScanReport>),
 }
 
-/// What a run reads from and charges to.
+/// The context in which a plan runs, including the source of its rows and its memory account.
 #[derive(Clone)]
 pub struct RunContext {
     pub scans: Arc<dyn Scans>,
     pub account: Arc<MemoryAccount>,
-    /// Set if the statement's session serves calls of routines.
+    /// The interface for calling routines, if the statement's session serves such calls.
     pub routines: Option<Arc<dyn Routines>>,
-    /// What is to be reported; see [`Reports`].
+    /// The collector of reports for `EXPLAIN`, if they are wanted; see [`Reports`].
     pub explain: Option<Reports>,
-    /// The rows that it sees satisfy all foreign keys that cannot be deferred, so a plan may rely on these.
+    /// Whether the rows that the statement sees satisfy all non-deferrable foreign keys, so that a plan may rely on them.
     pub foreign_keys_hold: bool,
 }
 
-/// What one core did for one scan.
+/// The report of one core for one scan.
 #[derive(Debug, Clone)]
 pub struct ScanRun {
-    /// The id of the scan's scan, which no other scan of the plan has; `None` where the plan is one
-    /// set query.
+    /// The id of the scan, which is unique within the plan. `None` if the whole plan is one set query.
     pub(crate) scan_id: Option<u32>,
-    /// What the core was asked; `None` for rows by key.
+    /// The set query that was sent to the core. `None` for a read by key.
     pub(crate) query: Option<Arc<SetQuery>>,
     pub report: ScanReport,
 }
 
 impl ScanRun {
-    /// For a plan that is one set query.
+    /// Wraps a core's report for a plan that is a single set query.
     pub fn of_plan(report: ScanReport) -> ScanRun {
         ScanRun {
             scan_id: None,
@@ -123,7 +122,7 @@ impl ScanRun {
     }
 }
 
-/// What `EXPLAIN` learns of a query: how it will run, or with `ANALYZE` what each scan did.
+/// Collects the information for `EXPLAIN`: the query's plan, or with `ANALYZE` the reports of its scans.
 #[derive(Clone, Default)]
 pub struct Reports {
     runs: Arc<Mutex<Vec<ScanRun>>>,
@@ -131,7 +130,7 @@ pub struct Reports {
 }
 
 impl Reports {
-    /// For a query that is planned and does not run: it gives no rows.
+    /// Creates a collector for `EXPLAIN` without `ANALYZE`. The query is planned but not run, and returns no rows.
     pub fn of_plan() -> Reports {
         Reports {
             outline: Some(Arc::default()),
@@ -139,7 +138,7 @@ impl Reports {
         }
     }
 
-    /// The plan, once the query's rows have ended; `None` for a query that needs none.
+    /// Returns the plan, which is available once the query's stream has ended. `None` if the query needs no plan.
     pub fn outline(&self) -> Option<&Outline> {
         self.outline.as_ref()?.get()
     }
@@ -154,7 +153,7 @@ impl Reports {
         }
     }
 
-    /// Everything so far, in the order in which it came.
+    /// Removes and returns the scan reports collected so far, in the order of their arrival.
     pub fn take(&self) -> Vec<ScanRun> {
         self.runs
             .lock()

@@ -34,7 +34,7 @@ pub(super) type Input = Arc<dyn ExecutionPlan>;
 /// Makes the stream of an operator from its inputs.
 type Run = dyn Fn(&[Input], Arc<TaskContext>) -> Result<Rows> + Send + Sync;
 
-/// An operator whose rows a function makes.
+/// A physical operator whose rows are produced by a function.
 pub(super) struct Operator {
     name: &'static str,
     inputs: Vec<Input>,
@@ -42,7 +42,7 @@ pub(super) struct Operator {
     properties: Arc<PlanProperties>,
 }
 
-/// An operator of one partition.
+/// Creates a physical operator with one partition, whose rows are produced by `run`.
 pub(super) fn operator(
     name: &'static str,
     inputs: Vec<Input>,

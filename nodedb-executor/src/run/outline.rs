@@ -17,10 +17,10 @@ use super::probe::{self, ahead, folded};
 use super::scan::{self, Read, ReadSource, Ready};
 use super::session::sizes;
 
-/// What `EXPLAIN` shows of a relational plan.
+/// The description of a relational plan that `EXPLAIN` shows.
 pub struct Outline {
     pub(crate) query: Planned,
-    /// Subqueries that are evaluated before it, in this order.
+    /// The subqueries that are evaluated before the main query, in this order.
     pub(crate) ahead: Vec<Planned>,
     /// See [`probe::Apart`], one per subquery.
     likes: Vec<Option<(Value, DataType)>>,
@@ -29,19 +29,19 @@ pub struct Outline {
 
 pub(crate) struct Planned {
     pub graph: Graph,
-    /// What is wanted of the root, and of each part.
+    /// The columns that are needed from the root of the plan. `parts` has the needed columns of each shared part.
     pub wanted: Wanted,
     pub parts: Vec<Wanted>,
 }
 
-/// What the cores are asked for a relation, and what is left to do with it.
+/// The description of a scan for `EXPLAIN`: the request to the cores, and the work that is left to the executor.
 pub(crate) struct ScanOutline {
     pub asked: Asked,
-    /// Conditions that are tested on what the cores give.
+    /// The conditions that the executor tests on the rows that the cores return.
     pub rest: Vec<Expr>,
     pub offset: u64,
     pub limit: Option<u64>,
-    /// Whether the order is by a value that is not known yet, and is replaced by a stand-in.
+    /// Whether the scan's order depends on a value that is not known yet, so that a placeholder was used for it.
     pub is_guessed: bool,
 }
 
@@ -98,7 +98,7 @@ impl Outline {
         (rel, any)
     }
 
-    /// A relation that is one set query as a whole, with the scan below it.
+    /// Describes a relation that runs entirely as one set query, and returns its scan. `None` for any other relation.
     pub(crate) fn whole<'r>(&self, rel: &'r Rel) -> Result<Option<(&'r Scan, ScanOutline)>> {
         let Some(scan) = scan_below(rel) else {
             return Ok(None);
@@ -117,7 +117,7 @@ impl Outline {
         }))
     }
 
-    /// The scan below a grouping that the cores begin.
+    /// Describes the scan below a grouping for which the cores compute partial aggregates. `None` for any other relation.
     pub(crate) fn groups<'r>(
         &self,
         rel: &'r Rel,
@@ -161,7 +161,7 @@ impl Outline {
         }))
     }
 
-    /// A scan under conditions.
+    /// Describes a scan with `conditions`, which are split between the cores and the executor.
     pub(crate) fn scan_outline(
         &self,
         scan: &Scan,

@@ -31,7 +31,8 @@ use super::operator::Input;
 use super::stream::source;
 use super::{RunContext, key, scan};
 
-/// Merges the groups that a query gives. Gives the keys in order, then the calls.
+/// Creates the operators that merge the cores' partial aggregates. They output the keys in order, followed by the results
+/// of the calls.
 pub(super) fn merge(
     grouped: Grouped,
     keys: &[Expr],

@@ -70,7 +70,8 @@ fn fail(arguments: &[Value]) -> Result<Value> {
     Err(failure)
 }
 
-/// What stands for a subquery whose outcome is known.
+/// Returns the expression that replaces an evaluated subquery: its value as a constant, or an expression that raises its
+/// error.
 pub(super) fn known(outcome: Outcome, returns: DataType) -> Expr {
     let failure = match outcome {
         Ok(value) => return Expr::Constant(value, returns),
@@ -111,8 +112,8 @@ fn dimensions_of(e: &Expr) -> Option<usize> {
     }
 }
 
-/// A cast of a constant as the constant that it gives: an index ranks by a value. One that fails
-/// stays: no row may reach it.
+/// Folds a cast of a constant into a constant, because an index needs a value to rank by. A cast that fails is kept,
+/// because it is possible that no row reaches it.
 pub(super) fn folded(e: Expr) -> Expr {
     let Expr::Cast {
         operand,
@@ -236,8 +237,7 @@ fn settled(e: &Expr) -> Option<Expr> {
     Some(Expr::InSet(operand.clone(), Arc::new(set.ok()?)))
 }
 
-/// Evaluates these subqueries of a query and puts their values into it: first those that have none
-/// of them inside, then those around them.
+/// Evaluates the uncorrelated scalar subqueries of a query, innermost first, and replaces them with their values.
 pub(super) async fn evaluate_subqueries(
     query: &mut Query,
     environment: &Environment,
@@ -332,8 +332,9 @@ async fn evaluate(
     Ok(found.unwrap_or(Value::Null))
 }
 
-/// Takes these subqueries out of a query that is only shown, equal ones once, and puts calls of
-/// [`AHEAD`] with their numbers, from 1, in their place. One may refer to those before it.
+/// Extracts the subqueries that are evaluated in advance, from a query that is explained but not run. Each is replaced with
+/// a call of [`AHEAD`] with its number, counted from 1. Equal subqueries share a number, and a subquery may refer to
+/// earlier ones.
 pub(super) fn set_apart(rel: &mut Rel) -> Result<Vec<Apart>> {
     let mut found: Vec<(String, Apart)> = Vec::new();
     replace(rel, &mut |subquery, dimensions| {
@@ -379,8 +380,8 @@ fn stand_in(
 /// A subquery that is evaluated before the query around it.
 pub(super) struct Apart {
     pub subquery: Subquery,
-    /// A value for which the same index ranks as for the subquery's own; which one that is follows
-    /// from the type and the dimensions alone. `None` where an index does not rank by such values.
+    /// A placeholder for the subquery's value that makes the planner choose the same ranking index. That choice depends
+    /// only on the type and the dimensions. `None` if no index ranks by values of this type.
     pub like: Option<Value>,
 }
 
@@ -397,7 +398,7 @@ fn like(data_type: DataType, dimensions: Option<usize>) -> Option<Value> {
     }
 }
 
-/// The number of the subquery for whose value an expression stands.
+/// Returns the number of the subquery that a call of [`AHEAD`] stands for. `None` for any other expression.
 pub(crate) fn ahead(e: &Expr) -> Option<usize> {
     match arguments_of(e, &AHEAD)? {
         [Expr::Constant(Value::Int4(number), _)] => usize::try_from(*number).ok(),

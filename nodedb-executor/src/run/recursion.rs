@@ -24,7 +24,7 @@ use super::operator::{Input, operator};
 use super::shared::SharedRows;
 use super::stream::renamed;
 
-/// The rows of the round before, which the step reads.
+/// The working table of a recursive query: the rows of the previous round, which the recursive step reads.
 #[derive(Default)]
 pub(super) struct Working {
     rows: Mutex<Vec<RecordBatch>>,
@@ -33,7 +33,7 @@ pub(super) struct Working {
 }
 
 impl Working {
-    /// A reading of the rows.
+    /// Creates an operator that reads the working table.
     pub(super) fn reader(self: &Arc<Self>, schema: SchemaRef) -> Input {
         let working = self.clone();
         operator("Working", Vec::new(), schema, move |_, _| {
@@ -146,8 +146,8 @@ impl Rounds {
     }
 }
 
-/// The rows of `start` (the first input) and of each round of `step` (the second). `distinct`: the
-/// columns' types where equal rows count once.
+/// Creates the operator of `WITH RECURSIVE`, which returns the rows of `start` and of each round of `step`. If duplicates
+/// are to be removed, `distinct` has the column types.
 pub(super) fn recursive(
     start: Input,
     step: Input,

@@ -43,7 +43,7 @@ impl RowFile {
         &self.schema
     }
 
-    /// Rows of all batches.
+    /// The total number of rows in the file.
     pub(super) fn rows(&self) -> usize {
         self.rows
     }

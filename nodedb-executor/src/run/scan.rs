@@ -48,8 +48,8 @@ fn is_for_cores(scan: &Scan, e: &Expr) -> bool {
         || !e.any(is_outside) && e.columns().iter().all(|(id, _)| known(id)) && scan.is_plain(e)
 }
 
-/// Conditions over a scan, told apart: those that the cores can test, the others, and the columns that
-/// the scan must give for them and for what is wanted above.
+/// Splits the conditions on a scan. Returns the conditions that the cores can test, the remaining conditions, and the
+/// columns that the scan must return for the remaining conditions and for `wanted`.
 pub(super) fn split(
     scan: &Scan,
     conditions: Vec<Expr>,
@@ -66,7 +66,7 @@ pub(super) fn split(
     (inside, rest, columns)
 }
 
-/// The rows of a scan that meet conditions which the cores can test.
+/// Creates the operator that scans a collection. The cores must be able to test all `conditions`.
 pub(super) fn scan(
     scan: &Scan,
     conditions: Vec<Expr>,
@@ -82,7 +82,7 @@ pub(super) fn scan(
     }))
 }
 
-/// The size of a set, over all cores.
+/// Runs a counting set query and returns the sum of the counts of all cores.
 pub(super) async fn count(query: SetQuery, context: &RunContext) -> nodedb_types::Result<u64> {
     let mut items = Cores::new(context.scans.query(query).await?);
     let mut total = 0;
@@ -94,8 +94,8 @@ pub(super) async fn count(query: SetQuery, context: &RunContext) -> nodedb_types
     Ok(total)
 }
 
-/// What a relation gives when it is one set query as a whole: the rows in an order and up to a
-/// limit, or a count.
+/// Creates the operator and the columns for a relation that runs entirely as one set query: ordered rows with a limit, or a
+/// count. Returns `None` for any other relation.
 pub(super) fn whole(
     rel: &Rel,
     context: &RunContext,
@@ -115,7 +115,7 @@ pub(super) fn whole(
     Ok(Some((rows, columns)))
 }
 
-/// A read and the columns made of it.
+/// A set query or a read by key, with the expressions that compute the scan's columns from its rows.
 pub(super) struct Read {
     pub source: ReadSource,
     expressions: Vec<Expr>,
@@ -165,7 +165,7 @@ impl Read {
     }
 }
 
-/// The groups of a query that gives some.
+/// Runs a grouping set query, restricted by the runtime filters, and streams the cores' partial aggregates.
 pub(super) fn groups(
     query: SetQuery,
     filters: ScanFilters,
@@ -247,7 +247,7 @@ fn batches(
     by_core(streams, watched).map(|item| item.map(|(_, batch)| batch))
 }
 
-/// The same with the position of the core that sent them.
+/// Merges the batches of all cores in the order of their arrival. Each comes with the position of the core that sent it.
 fn by_core(
     streams: Vec<ScanStream>,
     watched: Option<Watched>,
@@ -281,19 +281,20 @@ fn project(batch: &RecordBatch, expressions: &[Expr]) -> nodedb_types::Result<Re
         .map_err(|e| Failure::internal(format!("a scan's columns: {e}")))
 }
 
-/// A set query that a part of the plan is as a whole.
+/// A subtree of the plan that runs entirely as one set query.
 pub(super) struct Ready {
     pub query: SetQuery,
     pub merge: Option<Merge>,
     pub expressions: Vec<Expr>,
     pub offset: u64,
     pub limit: Option<u64>,
-    /// See [`ScanRun`].
+    /// The id of the scan, for its reports; see [`ScanRun`].
     pub scan_id: u32,
 }
 
 impl Ready {
-    /// The relation as a set query, and the columns that it gives; `None` when it is more than that.
+    /// Converts a relation to a set query, and returns it with its output columns. `None` if one set query cannot compute
+    /// the relation.
     pub(super) fn new(rel: &Rel) -> nodedb_types::Result<Option<(Ready, Columns)>> {
         if !matches!(rel, Rel::Limit { .. } | Rel::Aggregate { .. }) {
             return Ok(None);

@@ -23,8 +23,8 @@ pub(super) struct Series {
 const SERIES_BATCH_ROWS: usize = 1024;
 
 impl Series {
-    /// `arguments`: start, stop, a step that is optional for numbers, and for moments the time zone
-    /// that is not UTC. A NULL gives no rows.
+    /// Creates a series from its `arguments`: start, stop, step and time zone. The step is optional for numbers. The time
+    /// zone is given only for timestamps in a zone other than UTC. A NULL argument gives no rows.
     pub(super) fn new(data_type: DataType, arguments: &[Value]) -> Result<Series> {
         let (Some(start), Some(stop)) = (arguments.first(), arguments.get(1)) else {
             return Err(Failure::internal("a series without bounds"));

@@ -31,8 +31,8 @@ use super::{Outline, Reports, RunContext, key_subquery, probe, scan};
 /// Most memory that a sort keeps for merging what it has put aside: DataFusion's default.
 const SORT_RESERVATION_BYTES_MAX: usize = 10 << 20;
 
-/// The environment of a query's operators. Without `files`, rows that do not fit into memory fail it
-/// with 53200.
+/// Creates the DataFusion task context for a query's operators. Without `files` nothing can spill, and a query whose rows
+/// do not fit into memory fails with 53200.
 pub(super) fn task(
     account: &Arc<MemoryAccount>,
     files: Option<&TemporaryFiles>,
@@ -103,7 +103,7 @@ async fn start(
     Ok(rows.boxed())
 }
 
-/// How many rows the collections of a query have, if it reads several or joins one in a recursion.
+/// Counts the rows of each collection that a query reads, if it has several scans or joins a scan in a recursion.
 pub(super) async fn sizes(rel: &mut Rel, context: &RunContext) -> Result<Sizes> {
     let mut collections = BTreeSet::new();
     let mut scans = 0;
@@ -127,7 +127,8 @@ pub(super) async fn sizes(rel: &mut Rel, context: &RunContext) -> Result<Sizes> 
     Ok(sizes)
 }
 
-/// The row of a query that reads nothing, if a worker can compute it without delaying other sessions.
+/// Computes the only row of a query that reads no table. Returns `None` for other queries, and if computing it on the
+/// worker would delay other sessions.
 pub(super) fn short_constant(
     plan: &RelationalPlan,
     context: &RunContext,
@@ -162,7 +163,7 @@ fn constant_row(plan: &RelationalPlan, expressions: &[(ColumnId, Expr)]) -> Resu
     batch_of(result_schema(&plan.columns()), arrays, 1)
 }
 
-/// The same for expressions that call routines.
+/// Computes the only row of a query that reads no table and whose expressions call routines.
 async fn called_row(plan: RelationalPlan, port: Port) -> Result<RecordBatch> {
     let (ids, expressions): (Vec<_>, Vec<_>) =
         one_row(&plan).unwrap_or_default().iter().cloned().unzip();

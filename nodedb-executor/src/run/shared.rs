@@ -91,7 +91,7 @@ impl SharedRows {
         *self.state.lock().unwrap_or_else(PoisonError::into_inner) = State::default();
     }
 
-    /// One more reader.
+    /// Creates another operator that reads the shared rows.
     pub(super) fn reader(self: &Arc<Self>) -> Input {
         let rows = self.clone();
         operator(

@@ -4,7 +4,7 @@ use arrow::array::{Array, ArrayRef, AsArray, MutableArrayData, make_array};
 use arrow::datatypes::DataType as Arrow;
 use datafusion_common::Result;
 
-/// Bytes of the rows themselves, not of the buffers that they are parts of.
+/// Returns the bytes that the rows of the arrays occupy, without the rest of the buffers that the arrays are slices of.
 pub(super) fn used(columns: &[ArrayRef]) -> usize {
     let bytes = |array: &ArrayRef| {
         let used = array.to_data().get_slice_memory_size();
@@ -13,7 +13,7 @@ pub(super) fn used(columns: &[ArrayRef]) -> usize {
     columns.iter().map(bytes).sum()
 }
 
-/// The same rows in buffers of their own, unless they take most of those that they are in.
+/// Copies each array into buffers of its own, unless it already uses most of its current buffers.
 pub(super) fn compact(columns: Vec<ArrayRef>) -> Result<Vec<ArrayRef>> {
     let compact = |array: ArrayRef| {
         let used = used(std::slice::from_ref(&array));
@@ -28,7 +28,7 @@ pub(super) fn compact(columns: Vec<ArrayRef>) -> Result<Vec<ArrayRef>> {
     columns.into_iter().map(compact).collect()
 }
 
-/// Arrays of one type, one after the other.
+/// Concatenates arrays of the same type.
 pub(super) fn concat(arrays: &[ArrayRef]) -> Result<ArrayRef> {
     let arrays: Vec<&dyn Array> = arrays.iter().map(|a| &**a).collect();
     Ok(arrow::compute::concat(&arrays)?)
@@ -44,7 +44,8 @@ pub(super) fn of_value(array: &dyn Array, row: usize) -> usize {
     }
 }
 
-/// Bytes of the longest value; an average for types that only operators of other makes give.
+/// Returns the size of the longest value of an array, in bytes. For types that only third-party operators produce, it
+/// returns the average size.
 pub(super) fn of_widest(array: &dyn Array) -> usize {
     let longest = |offsets: &[i32]| {
         let lengths = offsets.windows(2).map(|pair| pair[1] - pair[0]);

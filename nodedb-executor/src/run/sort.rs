@@ -13,7 +13,7 @@ use super::cell::{Cell, Computed, Form, compute};
 use super::grouping::{Cells, output};
 use super::operator::Input;
 
-/// A computed column in the direction of a key.
+/// Creates a DataFusion sort expression for a computed column, with the direction and NULL order of `key`.
 pub(super) fn direction(expr: Arc<dyn PhysicalExpr>, key: &SortKey) -> PhysicalSortExpr {
     let options = SortOptions {
         descending: key.descending,
@@ -22,7 +22,7 @@ pub(super) fn direction(expr: Arc<dyn PhysicalExpr>, key: &SortKey) -> PhysicalS
     PhysicalSortExpr { expr, options }
 }
 
-/// The input in an order, cut to its first rows where `first` says so.
+/// Sorts an input by `order`. If `first` is set, the sort keeps only that many rows.
 pub(super) fn sorted(input: Input, order: Vec<PhysicalSortExpr>, first: Option<usize>) -> Input {
     match LexOrdering::new(order) {
         Some(order) => Arc::new(SortExec::new(order, input).with_fetch(first)),
@@ -30,7 +30,7 @@ pub(super) fn sorted(input: Input, order: Vec<PhysicalSortExpr>, first: Option<u
     }
 }
 
-/// The input's columns in the order of keys over its positions. `types`: of its columns.
+/// Sorts an input by `keys`, which refer to its columns by position. `types` are the types of the input's columns.
 pub(super) fn sort(
     input: Input,
     types: &[DataType],

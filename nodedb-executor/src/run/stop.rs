@@ -17,7 +17,8 @@ thread_local! {
     static CURRENT: RefCell<Option<Stop>> = const { RefCell::new(None) };
 }
 
-/// Makes `stop` and `account` those of the query that the calling thread runs, until the guard is dropped.
+/// Installs `stop` and `account` as the cancellation flag and memory account of the calling thread's query, until the guard
+/// is dropped.
 pub(super) fn watch(stop: Stop, account: Arc<MemoryAccount>) -> Watched {
     CURRENT.set(Some(stop.clone()));
     Watched {

@@ -25,7 +25,7 @@ pub(super) fn source(
     })
 }
 
-/// The same arrays under the names of `schema`.
+/// Returns a batch with the arrays of `batch` and the column names of `schema`.
 pub(super) fn renamed(
     batch: &RecordBatch,
     schema: &SchemaRef,

@@ -41,9 +41,9 @@ const READ_BYTES: u64 = 128 << 10;
 pub struct TemporaryFilesConfig {
     /// The folder in which the files are made. It exists.
     pub directory: PathBuf,
-    /// Bytes of all files together.
+    /// The maximum total size of all temporary files, in bytes.
     pub bytes_max: u64,
-    /// Bytes that stay free on the folder's disk.
+    /// The number of bytes that temporary files must leave free on their disk.
     pub free_bytes_min: u64,
     /// Returns the bytes that are free on the disk of a folder.
     pub free_bytes: fn(&Path) -> io::Result<u64>,
@@ -69,17 +69,17 @@ impl TemporaryFiles {
         }))
     }
 
-    /// Bytes of the files that exist.
+    /// The current total size of the temporary files, in bytes.
     pub fn used_bytes(&self) -> u64 {
         self.0.used.total() as u64
     }
 
-    /// Bytes that all files together may have.
+    /// The maximum total size of all temporary files, in bytes.
     pub fn bytes_max(&self) -> u64 {
         self.0.config.bytes_max
     }
 
-    /// Bytes that were written since the start.
+    /// The number of bytes written to temporary files since the node started.
     pub fn written_bytes(&self) -> u64 {
         self.0.written.load(Ordering::Relaxed)
     }
@@ -151,7 +151,7 @@ impl Budget {
     }
 }
 
-/// A file that is only appended to. The last clone deletes it.
+/// An append-only temporary file. It is deleted when the last clone is dropped.
 #[derive(Clone)]
 pub struct TemporaryFile(Arc<Named>);
 
@@ -198,7 +198,7 @@ impl TemporaryFile {
         Ok(start)
     }
 
-    /// Fills `bytes` from `start` on.
+    /// Fills `bytes` with the file's content from the offset `start` on.
     pub(super) fn read(&self, start: u64, bytes: &mut [u8]) -> nodedb_types::Result<()> {
         stop::check()?;
         let file = File::open(&self.0.path).and_then(descriptors::check);

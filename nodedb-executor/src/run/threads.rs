@@ -42,11 +42,12 @@ const COMPUTATIONS_PER_THREAD_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
 pub struct ExecutorConfig {
-    /// Threads for what is computed beside queries.
+    /// The number of threads for computations other than queries; see [`Executor::compute`].
     pub threads: usize,
-    /// Queries that run at a time.
+    /// The maximum number of queries that run at the same time.
     pub queries_max: usize,
-    /// For rows that do not fit into a query's memory; without them it fails with 53200.
+    /// The temporary files to which queries spill. Without them, a query whose rows do not fit into memory fails
+    /// with 53200.
     pub temporary_files: Option<TemporaryFiles>,
 }
 
@@ -80,7 +81,8 @@ thread_local! {
     static RUNNING: RefCell<Option<(Arc<Pool>, Place)>> = const { RefCell::new(None) };
 }
 
-/// On whose behalf the calling thread runs its query. Other threads work for the node.
+/// Returns the claimant whose share of resources the calling thread's query uses. A thread without a query works for the
+/// node and counts as a superuser.
 pub(super) fn claimant() -> Claimant {
     RUNNING.with_borrow(|running| {
         running
@@ -89,7 +91,7 @@ pub(super) fn claimant() -> Claimant {
     })
 }
 
-/// Takes the query of this thread out of the limit of running queries until it is dropped.
+/// A guard that exempts this thread's query from the limit on running queries until it is dropped.
 pub(super) struct Waiting {
     _permit: Permit,
     _absence: Absence,
@@ -102,8 +104,8 @@ impl Waiting {
     }
 }
 
-/// The query of this thread, if it has one, begins to wait for a routine. The routine's own queries may need a thread,
-/// and would wait forever if those that wait for them held all places. Fails with 53000 beyond the role's share of
+/// Marks this thread's query, if any, as waiting for a routine, so that it does not count as running. Otherwise the
+/// routine's own queries could wait forever for a free slot. Fails with 53000 if the role exceeds its share of
 /// [`CALLING_QUERIES_MAX`].
 pub(super) fn calling() -> Result<Option<Waiting>> {
     let Some((pool, place)) = RUNNING.with_borrow(Clone::clone) else {
@@ -239,8 +241,8 @@ impl Executor {
         Ok(rows)
     }
 
-    /// Computes something in one go, milliseconds at the most. Waits for room; once it is begun it
-    /// ends, even if its caller is gone.
+    /// Runs a short computation, of a few milliseconds at most, on an executor thread. Waits if the queue is full. Once
+    /// started, the computation runs to its end even if the caller is gone.
     pub async fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

@@ -132,7 +132,7 @@ impl AggregateUDFImpl for Spread {
     }
 }
 
-/// Count, sum, and the sum of the squared differences from the mean.
+/// The state for the variance of floats: their count, their sum, and the sum of their squared differences from the mean.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Floats {
     statistic: Statistic,
@@ -198,7 +198,7 @@ impl Floats {
         Ok(())
     }
 
-    /// `None` when there are too few values.
+    /// Returns the variance or standard deviation, or `None` if there are too few values.
     pub(super) fn value(&self) -> Option<f64> {
         let divisor = self.statistic.divisor(self.count)?;
         let variance = self.squares / divisor as f64;
@@ -251,7 +251,7 @@ impl Accumulator for Floats {
     }
 }
 
-/// Count, and sums of the values and of their squares.
+/// The state for the exact variance of integers and numerics: their count, their sum, and the sum of their squares.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Exact {
     statistic: Statistic,
@@ -302,7 +302,7 @@ impl Exact {
             .map_err(wrap)
     }
 
-    /// `None` when there are too few values.
+    /// Returns the variance or standard deviation, or `None` if there are too few values.
     pub(super) fn value(&self) -> Result<Option<Numeric>> {
         let divisor = self.statistic.divisor(self.count);
         divisor

@@ -16,7 +16,8 @@ use nodedb_types::{DataType, Result, Value};
 pub struct Fold {
     /// The name of its aggregate, which identifies the fold.
     pub name: &'static str,
-    /// The state of no rows. Its values are not NULL, have a fixed size and keep their types.
+    /// The initial state, before any row is added. The values of a state are never NULL, have a fixed size and keep their
+    /// types.
     pub initial: &'static [Value],
     /// Adds the arguments of a row to a state. Rows with a NULL argument are skipped.
     pub transition: fn(&mut [Value], &[Value]) -> Result<()>,

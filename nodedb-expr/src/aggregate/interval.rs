@@ -41,7 +41,7 @@ static MIN: Fold = fold!("min", |a, b| extreme(a, b, Ordering::Less), interval);
 static MAX: Fold = fold!("max", |a, b| extreme(a, b, Ordering::Greater), interval);
 
 impl AggregateKind {
-    /// The implementation for an argument of type `interval`.
+    /// Returns the implementation of this aggregate for an argument of type `interval`.
     pub fn of_intervals(self) -> AggregateKind {
         AggregateKind::Fold(match self {
             AggregateKind::Sum => &SUM,

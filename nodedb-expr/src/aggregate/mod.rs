@@ -21,7 +21,7 @@ pub use signature::Given;
 pub(crate) use signature::Signature;
 pub use spatial::GEOMETRIES;
 
-/// The sum of numerics of at most this precision is computed in 38 digits. That is enough for ten billion of them.
+/// The highest numeric precision for which a sum is computed in 38 digits. That leaves room for ten billion values.
 pub const SUMMED_DIGITS_MAX: u8 = 28;
 
 const NUMBERS: Fields = Fields::As(DataType::Numeric(None));
@@ -232,17 +232,17 @@ pub struct Aggregate {
 #[derive(Clone, Copy)]
 pub enum Fields {
     AsJsonb,
-    /// As this type; values of other types are NULL.
+    /// The field is read as this type. Values of other types become NULL.
     As(DataType),
     /// The field must be cast.
     Refused,
 }
 
-/// What `DISTINCT` in a call does.
+/// The effect of `DISTINCT` in a call of an aggregate.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Distinct {
     Applied,
-    /// It cannot change the result.
+    /// `DISTINCT` is ignored, because it cannot change the result.
     Ignored,
     Refused,
 }

@@ -13,7 +13,7 @@ use crate::function::datetime::{combine, scaled};
 use crate::function::record::internal;
 use crate::function::{Argument, Function};
 
-/// Their names, with a line for the reference documentation.
+/// The names of the ordered-set and hypothetical-set aggregates, each with a line for the reference documentation.
 pub static ORDERED_SETS: [(&str, &str); 7] = [
     ("mode", "the most frequent value"),
     (
@@ -33,7 +33,7 @@ pub static ORDERED_SETS: [(&str, &str); 7] = [
     ("cume_dist", "the share of the rows up to a further row"),
 ];
 
-/// How a key is sorted, as a character of the third argument.
+/// Encodes the sort direction and NULL order of a key as one character of the third argument of [`FINISH`].
 pub fn direction(is_descending: bool, are_nulls_first: bool) -> char {
     char::from(b'0' + u8::from(is_descending) + 2 * u8::from(are_nulls_first))
 }
@@ -56,8 +56,9 @@ fn total(a: &[Value], b: &[Value], directions: &[u8]) -> Ordering {
     compare(a, b, directions).unwrap_or(Ordering::Equal)
 }
 
-/// Takes the name of the aggregate, the array, the directions of the keys, and the direct arguments. Without directions
-/// the array is sorted already.
+/// The function that computes an ordered-set aggregate from the collected values of a group. Its arguments are the
+/// aggregate's name, the array of values, the sort directions of the keys, and the direct arguments. Without directions,
+/// the array is already sorted.
 pub static FINISH: Function = internal("within_group", &[Argument::Any], |values, returns| {
     let [
         Value::Text(name),

@@ -18,7 +18,7 @@ pub type Signature = (Vec<DataType>, DataType);
 /// The arguments of a call as they were written.
 pub struct Given<'a> {
     pub name: &'a str,
-    /// `None` for a literal or parameter of unknown type.
+    /// The type of each argument, or `None` for a literal or parameter of unknown type.
     pub types: &'a [Option<DataType>],
 }
 
@@ -27,7 +27,7 @@ impl Given<'_> {
         undefined(self.name, self.types)
     }
 
-    /// Fails with 42883 for another number of arguments.
+    /// Returns the types of exactly `N` arguments. Fails with 42883 if the call has another number of arguments.
     pub(super) fn exactly<const N: usize>(&self) -> Result<[Option<DataType>; N]> {
         self.types.try_into().map_err(|_| self.undefined())
     }
@@ -89,7 +89,8 @@ pub(super) fn average(given: &Given) -> Result<Signature> {
     }
 }
 
-/// Exact for integers and numerics, in double precision for floats.
+/// Returns the signature of a variance or standard deviation. The result is `numeric` for integers and numerics, and
+/// `double precision` for floats.
 pub(super) fn statistic(given: &Given) -> Result<Signature> {
     match given.single()? {
         t if is_integer(t) => unary(DataType::Int8, DataType::Numeric(None)),
@@ -139,7 +140,8 @@ pub(super) fn array_agg(given: &Given) -> Result<Signature> {
     unary(element, crate::type_name::array_type(element)?)
 }
 
-/// `is_union`: the result is a multirange, whatever the argument is.
+/// Returns the signature of an aggregate over ranges or multiranges. With `is_union` the result is always a multirange, and
+/// otherwise it has the argument's type.
 pub(super) fn ranges(given: &Given, is_union: bool) -> Result<Signature> {
     let of = given.single()?;
     let kind = Kind::of_either(of).ok_or_else(|| given.undefined())?;
@@ -163,7 +165,7 @@ pub(super) fn json_object_agg(given: &Given) -> Result<Signature> {
     jsonb_object_agg(given).map(|(types, _)| (types, JSON))
 }
 
-/// A value of any type and what it is ordered by.
+/// Returns the signature of `first` and `last`, which take a value of any type and a sort key.
 pub(super) fn first_last(given: &Given) -> Result<Signature> {
     let [value, time] = given.exactly()?;
     let (value, time) = (value.unwrap_or(TEXT), given.known(time)?);
@@ -173,7 +175,7 @@ pub(super) fn first_last(given: &Given) -> Result<Signature> {
     }
 }
 
-/// The reading of a counter and its time.
+/// Returns the signature of a counter aggregate, which takes a counter's reading and the time of that reading.
 pub(super) fn counter(given: &Given) -> Result<Signature> {
     let [value, time] = given.exactly()?;
     let time = match given.known(time)? {

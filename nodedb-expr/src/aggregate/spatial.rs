@@ -12,7 +12,7 @@ use crate::coercion::casts_implicitly;
 const GEOMETRY: DataType = DataType::Geometry(None);
 pub const GEOMETRIES: DataType = DataType::Array(Element::Geometry(None));
 
-/// The state is a bounding box.
+/// The implementation of `ST_Extent`. Its state is a bounding box.
 pub(super) static EXTENT: Fold = Fold {
     name: "st_extent",
     initial: &[
@@ -51,7 +51,8 @@ pub(super) fn extent(given: &Given) -> Result<Signature> {
     }
 }
 
-/// With an array, the binder calls the function of the same name instead.
+/// Returns the signature of an aggregate that combines geometries. For an array argument, the binder calls the scalar
+/// function of the same name instead.
 pub(super) fn combination(given: &Given) -> Result<Signature> {
     match given.exactly()? {
         [Some(DataType::Array(Element::Geometry(_)))] => Ok((vec![GEOMETRIES], GEOMETRY)),

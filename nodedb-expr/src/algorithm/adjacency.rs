@@ -6,7 +6,7 @@ use nodedb_types::budget;
 
 use super::{Vertex, filled};
 
-/// The edges whose two vertices exist, in any order.
+/// The edge list of a graph, in any order. It has only edges whose two vertices exist.
 pub struct Edges {
     pub vertices: usize,
     pub is_weighted: bool,
@@ -16,14 +16,15 @@ pub struct Edges {
 /// The edges of one batch of rows.
 #[derive(Default)]
 pub struct Chunk {
-    /// Source and destination.
+    /// The source and the destination of each edge.
     pub ends: Vec<[Vertex; 2]>,
-    /// Finite and not negative. Empty in a graph without weights.
+    /// The weight of each edge, which is finite and not negative. Empty in a graph without weights.
     pub weights: Vec<f64>,
 }
 
 impl Edges {
-    /// Calls `visit` with the source, the destination and the weight of each edge. Without weights that is 1.
+    /// Calls `visit` with the source, the destination and the weight of each edge. In a graph without weights, the weight
+    /// is 1.
     pub(super) fn for_each(&self, mut visit: impl FnMut(usize, usize, f64)) {
         for chunk in &self.chunks {
             budget::spend(chunk.ends.len());
@@ -34,7 +35,8 @@ impl Edges {
         }
     }
 
-    /// The same for each way in which an edge can be followed. A loop is followed once.
+    /// Calls `visit` with the start, the end and the weight of each edge, once for each way in which `direction` allows
+    /// following it. A self-loop is visited once.
     fn for_each_step(&self, direction: Direction, mut visit: impl FnMut(usize, usize, f64)) {
         self.for_each(|from, to, weight| {
             if direction != Direction::In {
@@ -139,12 +141,12 @@ impl Adjacency {
         self
     }
 
-    /// Without loops and parallel edges. Of these the lightest stays.
+    /// Removes self-loops, and keeps only the lightest edge among parallel edges.
     pub fn simple(self) -> Adjacency {
         self.merged(f64::min)
     }
 
-    /// Without loops, and with one edge for parallel ones, whose weights are combined.
+    /// Removes self-loops, and merges parallel edges into one edge whose weight is computed by `combine`.
     pub fn merged(mut self, combine: fn(f64, f64) -> f64) -> Adjacency {
         let (mut kept, is_weighted) = (0, self.is_weighted());
         for vertex in 0..self.vertices() {
@@ -195,7 +197,7 @@ impl Adjacency {
         &self.targets[self.range(vertex)]
     }
 
-    /// One neighbour, by its position.
+    /// Returns the neighbour of `vertex` at position `at`, or `None` past the last neighbour.
     pub fn neighbour(&self, vertex: usize, at: usize) -> Option<usize> {
         budget::tick();
         (at < self.degree(vertex)).then(|| self.targets[self.offsets[vertex] + at] as usize)

@@ -12,7 +12,8 @@ const TOLERANCE: f64 = 1e-8;
 /// With the default damping, every graph reaches the default tolerance in fewer.
 const ITERATIONS: u64 = 200;
 
-/// Power iteration. The rank of a vertex without edges goes where a random jump goes: to the sources, or to all vertices.
+/// Computes PageRank by power iteration. The rank of a vertex without edges is distributed like a random jump: over the
+/// sources, or over all vertices if no sources are given.
 pub(super) fn pagerank(edges: &Edges, options: &Options) -> Result<Answer> {
     let count = edges.vertices;
     let jumps = match options.sources.as_deref() {
@@ -68,7 +69,7 @@ fn spread(graph: &Adjacency, totals: &[f64], ranks: &[f64], received: &mut [f64]
     stranded
 }
 
-/// Brandes' algorithm. Samples are sources at equal distances in the order of the keys.
+/// Computes betweenness centrality with Brandes' algorithm. With sampling, the sources are evenly spaced in key order.
 pub(super) fn betweenness(edges: &Edges, options: &Options) -> Result<Answer> {
     if edges
         .chunks
@@ -121,8 +122,8 @@ pub(super) fn betweenness(edges: &Edges, options: &Options) -> Result<Answer> {
     Ok(Answer::of_all([Column::Floats(scores)]))
 }
 
-/// The reciprocal of the mean distance from the vertices that reach a vertex, times their share of all other vertices
-/// (Wasserman and Faust).
+/// Computes the closeness centrality of each vertex, as Wasserman and Faust define it. It is the reciprocal of the mean
+/// distance from the vertices that reach the vertex, multiplied by their fraction of all other vertices.
 pub(super) fn closeness(edges: &Edges, options: &Options) -> Result<Answer> {
     let graph = Adjacency::of(edges, options.direction.reversed()).simple();
     let (mut search, mut scores) = (Search::new(&graph), filled(edges.vertices, 0.0));

@@ -50,7 +50,8 @@ pub(super) fn triangles(edges: &Edges, _: &Options) -> Result<Answer> {
     Ok(Answer::of_all([Column::Integers(counts)]))
 }
 
-/// The share of the ordered pairs of a vertex's neighbours that have an edge, as LDBC Graphalytics defines it.
+/// Computes the local clustering coefficient as LDBC Graphalytics defines it: the fraction of the ordered pairs of a
+/// vertex's neighbours that have an edge.
 pub(super) fn clustering(edges: &Edges, options: &Options) -> Result<Answer> {
     let graph = undirected(edges);
     let links = match options.direction {
@@ -69,7 +70,8 @@ pub(super) fn clustering(edges: &Edges, options: &Options) -> Result<Answer> {
     Ok(Answer::of_all([Column::Floats(all.collect())]))
 }
 
-/// Core numbers, by peeling: in round k, vertices with at most k neighbours are removed until there is none.
+/// Computes the k-core number of each vertex by peeling. Round k removes vertices with at most k neighbours until no such
+/// vertex is left.
 pub(super) fn cores(edges: &Edges, _: &Options) -> Result<Answer> {
     let graph = undirected(edges);
     // The number of neighbours that are left. It does not fall below the round, so it ends as the core number.

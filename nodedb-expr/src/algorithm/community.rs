@@ -41,8 +41,8 @@ impl Tally {
     }
 }
 
-/// As LDBC Graphalytics defines it: all vertices take the most frequent label of their neighbours at the same time, and
-/// the smallest of several.
+/// Finds communities by label propagation, as LDBC Graphalytics defines it. In each round, all vertices simultaneously take
+/// the most frequent label of their neighbours. The smallest label wins a tie.
 pub(super) fn label_propagation(edges: &Edges, options: &Options) -> Result<Answer> {
     let graph = Adjacency::of(edges, Direction::Both);
     let (mut labels, mut next) = (numbered(edges.vertices), numbered(edges.vertices));
@@ -73,7 +73,8 @@ struct Level {
     strengths: Vec<f64>,
 }
 
-/// Blondel, Guillaume, Lambiotte and Lefebvre, "Fast unfolding of communities in large networks".
+/// Finds communities with the Louvain method (Blondel, Guillaume, Lambiotte and Lefebvre, "Fast unfolding of communities in
+/// large networks").
 pub(super) fn louvain(edges: &Edges, options: &Options) -> Result<Answer> {
     let graph = Adjacency::of(edges, Direction::Both).weighted();
     let mut strengths = filled(edges.vertices, 0.0);

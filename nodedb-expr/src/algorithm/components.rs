@@ -5,7 +5,8 @@ use nodedb_types::Result;
 use super::adjacency::{Adjacency, Direction};
 use super::{Answer, Edges, NO_VERTEX, Options, Vertex, filled, named_by_first, numbered};
 
-/// Union-find with path halving. A parent is never greater than its child.
+/// Finds the weakly connected components by union-find with path halving. A parent's number is never greater than its
+/// child's.
 pub(super) fn weak(edges: &Edges, _: &Options) -> Result<Answer> {
     fn root(parents: &mut [Vertex], mut vertex: usize) -> usize {
         while parents[vertex] as usize != vertex {
@@ -25,7 +26,7 @@ pub(super) fn weak(edges: &Edges, _: &Options) -> Result<Answer> {
     Ok(Answer::of_all([named_by_first(parents)]))
 }
 
-/// Tarjan's algorithm, with a stack of its own in place of recursion.
+/// Finds the strongly connected components with Tarjan's algorithm, using an explicit stack instead of recursion.
 pub(super) fn strong(edges: &Edges, _: &Options) -> Result<Answer> {
     let graph = Adjacency::of(edges, Direction::Out);
     // When each vertex was found, and the earliest open vertex that it is known to reach.

@@ -18,16 +18,17 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use adjacency::Direction;
 pub use adjacency::{Chunk, Edges};
 
-/// A vertex by its number.
+/// The number that identifies a vertex in a graph algorithm.
 pub type Vertex = u32;
 pub const NO_VERTEX: Vertex = Vertex::MAX;
 
 #[derive(Debug)]
 pub struct Algorithm {
     pub name: &'static str,
-    /// Its options besides `vertices` and `edges`. One that begins with `source` takes that as its second argument.
+    /// The names of the algorithm's options besides `vertices` and `edges`. If the list starts with `source`, the algorithm
+    /// takes the source as its second argument.
     pub options: &'static [&'static str],
-    /// Its columns after `key`.
+    /// The algorithm's result columns, which follow the column `key`.
     pub columns: &'static [(&'static str, ColumnKind)],
     pub run: fn(&Edges, &Options) -> Result<Answer>,
 }
@@ -83,8 +84,11 @@ impl Algorithm {
     }
 }
 
-/// A bound call. The inputs of its operator are: one row with the values of `options`; the keys of the sources; the keys
-/// of each vertex table; and the source key, the destination key and the weight, if any, of each edge table.
+/// A bound call of a graph algorithm.
+///
+/// Its operator has these inputs, in order. The first is one row with the values of `options`, and the second has the keys
+/// of the sources. Then each vertex table supplies its keys. Last, each edge table supplies its source key, destination key
+/// and optional weight.
 #[derive(Debug)]
 pub struct Call {
     pub algorithm: &'static Algorithm,
@@ -95,7 +99,7 @@ pub struct Call {
     pub tables: Vec<String>,
     /// For each edge table, the positions of its source and its destination among `tables`.
     pub ends: Vec<[usize; 2]>,
-    /// The position of the table of the sources, if the call has any.
+    /// The position in `tables` of the table that holds the source vertices, if the call has sources.
     pub source_table: Option<usize>,
     pub is_weighted: bool,
     /// The type of all vertex keys. Integer keys of edges and sources may have another width.
@@ -130,7 +134,7 @@ impl Call {
 /// The options whose values are known only when the statement runs. Each algorithm has its defaults.
 #[derive(Default)]
 pub struct Options {
-    /// Ascending, without duplicates.
+    /// The source vertices, if any were given, in ascending order and without duplicates.
     pub sources: Option<Vec<Vertex>>,
     direction: Direction,
     damping: Option<f64>,
@@ -143,7 +147,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The type of such an option. `None` for other names.
+    /// Returns the type of the run-time option with this name, or `None` if there is no such option.
     pub fn type_of(name: &str) -> Option<DataType> {
         Some(match name {
             "direction" => DataType::Text(None),
@@ -154,7 +158,7 @@ impl Options {
         })
     }
 
-    /// Fails with 22023 for NULL and for a value out of range.
+    /// Sets an option by its name. Fails with 22023 for NULL and for a value out of range.
     pub fn set(&mut self, name: &str, value: &Value) -> Result<()> {
         let is_size = |n: &f64| (0.0..f64::INFINITY).contains(n);
         match (name, value) {
@@ -184,14 +188,14 @@ impl Options {
     }
 }
 
-/// The rows of a result.
+/// The result rows of a graph algorithm, stored by column.
 pub struct Answer {
-    /// The vertices of the rows, then one for each of the algorithm's columns.
+    /// The result columns: first the vertex of each row, then the algorithm's own columns.
     pub columns: Vec<Column>,
 }
 
 pub enum Column {
-    /// [`NO_VERTEX`] is NULL.
+    /// A column of vertices, in which [`NO_VERTEX`] stands for NULL.
     Vertices(Vec<Vertex>),
     Integers(Vec<i64>),
     Floats(Vec<f64>),
@@ -222,7 +226,7 @@ impl Answer {
     }
 }
 
-/// A vector whose memory is charged before it is allocated.
+/// Creates a vector of `len` copies of `value`. Its memory is charged before it is allocated.
 pub fn filled<T: Clone>(len: usize, value: T) -> Vec<T> {
     budget::reserve(len.saturating_mul(size_of::<T>()));
     vec![value; len]

@@ -8,10 +8,11 @@ use nodedb_types::Result;
 use super::adjacency::Adjacency;
 use super::{Answer, Column, Edges, NO_VERTEX, Options, Vertex, filled};
 
-/// The state of a search. It can run again at a cost that depends only on what the last run has reached.
+/// The state of a shortest-path search. It can be reused, and resetting it takes time only for the vertices that the last
+/// run reached.
 pub(super) struct Search<'a> {
     graph: &'a Adjacency,
-    /// Infinite for a vertex that is not reached.
+    /// The distance of each vertex from the sources. It is infinite for a vertex that was not reached.
     pub distances: Vec<f64>,
     /// The previous vertex of a shortest path.
     parents: Vec<Vertex>,
@@ -32,7 +33,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// `depth_max` applies only without weights.
+    /// Finds the shortest paths from `sources`. `depth_max` applies only to a graph without weights.
     pub fn run(&mut self, sources: &[Vertex], depth_max: f64) {
         for vertex in self.reached.drain(..) {
             self.distances[vertex as usize] = f64::INFINITY;

@@ -4,12 +4,13 @@ use std::any::Any;
 use std::fmt;
 use std::sync::OnceLock;
 
-/// Holds one value whose type belongs to a higher crate. The snapshot owns it, so nothing is ever invalidated.
+/// A cache in a catalog snapshot. It holds one value, whose type is defined in a higher crate. The snapshot is immutable
+/// and owns the cache, so nothing is ever invalidated.
 #[derive(Default)]
 pub struct CatalogCache(OnceLock<Box<dyn Any + Send + Sync>>);
 
 impl CatalogCache {
-    /// The cached value, which the first call creates. `None` if that call has asked for another type.
+    /// Returns the cached value, which the first call creates. `None` if the first call asked for another type.
     pub fn get<T: Any + Default + Send + Sync>(&self) -> Option<&T> {
         self.0.get_or_init(|| Box::<T>::default()).downcast_ref()
     }

@@ -4,30 +4,31 @@ use std::sync::Arc;
 
 use super::{Sequences, SessionInfo, Sessions, VirtualTable};
 
-/// What a statement's values may depend on besides its parameters.
+/// The context that a statement's expressions may depend on besides its parameters, such as the time and the session.
 #[derive(Clone)]
 pub struct Environment {
     /// Microseconds since 1970-01-01 UTC: `now()` of the whole statement.
     pub now_us: i64,
-    /// When the statement began. In a transaction that is later than `now()`.
+    /// The start time of the statement, in microseconds since 1970. In a transaction it is later than `now()`.
     pub statement_us: i64,
     /// Seed of `random()` in this statement.
     pub random_seed: u64,
-    /// Seed of the key hash and number of shards, as the data directory's manifest says.
+    /// The seed of the key hash. Like `shards`, it comes from the data directory's manifest.
     pub key_seed: u64,
     pub shards: u16,
-    /// Gives hidden row ids: each call others, never given before in this data directory.
+    /// The generator of hidden row ids. Each call returns ids that were never used before in this data directory.
     pub row_ids: RowIds,
     pub session: Arc<SessionInfo>,
-    /// Those of the node.
+    /// The sessions of the node, for the functions that act on them.
     pub sessions: Arc<dyn Sessions>,
-    /// For a statement that calls functions of sequences; see [`nodedb_query::Bound::calls_sequences`].
+    /// The interface to sequences, if the statement calls sequence functions; see [`nodedb_query::Bound::calls_sequences`].
     pub sequences: Option<Arc<dyn Sequences>>,
-    /// What the earlier parts of the statement have returned so far, in their order.
+    /// The rows that the earlier parts of the statement have returned so far, one table per part, in order.
     pub written: Vec<Arc<dyn VirtualTable>>,
     /// The number of trigger functions that the statement runs inside.
     pub trigger_depth: usize,
 }
 
-/// A source of hidden row ids; the commit clock is one. It gives the first of so many neighbouring ones.
+/// A generator of hidden row ids, such as the commit clock. It reserves the given number of consecutive ids and returns the
+/// first.
 pub type RowIds = Arc<dyn Fn(u64) -> u64 + Send + Sync>;

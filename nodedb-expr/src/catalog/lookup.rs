@@ -12,11 +12,11 @@ use nodedb_types::{Collection, RelationName, Result, RoleId, Value};
 use super::Registry;
 use crate::routine::Routine;
 
-/// What a function such as `pg_get_indexdef` gives.
+/// The kind of definition that a function such as `pg_get_indexdef` returns.
 #[derive(Clone, Copy)]
 pub enum Definition {
     Index,
-    /// One column of an index, from 1.
+    /// The definition of one column of an index. Columns are counted from 1.
     IndexColumn(usize),
     Constraint,
     Trigger,
@@ -31,7 +31,7 @@ pub enum Definition {
     PartitionConstraint,
 }
 
-/// A relation with what says who may use it.
+/// A relation, with the information needed to check privileges on it.
 #[derive(Clone)]
 pub struct Relation {
     pub name: RelationName,
@@ -79,7 +79,7 @@ impl Relation {
         }
     }
 
-    /// A table or a view that a user has created.
+    /// Whether the relation is a user-created table or view.
     pub fn has_rows(&self) -> bool {
         matches!(self.object, Object::Table(_) | Object::View(_))
     }
@@ -87,10 +87,11 @@ impl Relation {
 
 /// The names, comments and definitions of catalog objects, by their OIDs.
 pub trait NameLookup {
-    /// The name of an object, or its number if there is none.
+    /// Returns the name of an object, or its OID as text if there is no such object.
     fn name_of(&self, registry: Registry, oid: i64) -> String;
 
-    /// The OID of an object by its name. Without such an object the result is `None`, unless it `must_exist`.
+    /// Looks up the OID of an object by its name. If there is no such object, it fails if `must_exist` is set and returns
+    /// `None` otherwise.
     fn oid_of(&self, registry: Registry, text: &str, must_exist: bool) -> Result<Option<i64>>;
 
     fn is_visible(&self, registry: Registry, oid: i64) -> bool;
@@ -101,13 +102,15 @@ pub trait NameLookup {
 
     fn role_name(&self, oid: i64) -> Option<String>;
 
-    /// `class`: the catalog's table that has the object. `column`: 0 for the object itself.
+    /// Returns the comment on an object or on one of its columns. `class` is the catalog table that lists the object.
+    /// `column` is 0 for the object itself.
     fn comment(&self, oid: i64, class: Option<&str>, column: i32) -> Option<&str>;
 
-    /// The OIDs of a table and of those that it is a partition of. None unless it is partitioned or a partition.
+    /// Returns the OID of a table, followed by the OIDs of its partition ancestors. The list is empty unless the table is
+    /// partitioned or a partition.
     fn ancestors(&self, oid: i64) -> Vec<i64>;
 
-    /// `None` if there is no such object.
+    /// Returns the definition of an object as SQL text, or `None` if there is no such object.
     fn definition(&self, what: Definition, oid: i64, is_pretty: bool) -> Option<String>;
 }
 
@@ -118,29 +121,33 @@ pub trait AccessLookup {
 
     fn authority(&self, role: RoleId) -> Authority;
 
-    /// The role that a name or an OID stands for. 42704 for a name that there is not.
+    /// Looks up a role by its name or OID. Fails with 42704 for an unknown name.
     fn role(&self, named: &Value) -> Result<RoleId>;
 
-    /// Whether a role belongs to another, by any way, and whether it may let others in.
+    /// Returns whether `member` belongs to the role `of`, directly or indirectly, and whether it has the admin option for
+    /// that role.
     fn membership(&self, member: RoleId, of: RoleId) -> (bool, bool);
 
-    /// A relation by its OID; `None` where there is none. Or by its name; 42P01 where there is none.
+    /// Looks up a relation by its OID or name. Returns `None` for an unknown OID, and fails with 42P01 for an unknown name.
     fn relation(&self, named: &Value) -> Result<Option<Relation>>;
 
-    /// A routine by its OID; `None` where there is none. Or by its signature; 42883 where there is none.
+    /// Looks up a routine by its OID or signature. Returns `None` for an unknown OID, and fails with 42883 for an unknown
+    /// signature.
     fn routine(&self, named: &Value) -> Result<Option<Arc<Routine>>>;
 
-    /// Who may use a schema, by its OID; `None` where there is none. Or by its name; 3F000 where there is none.
+    /// Looks up the access privileges of a schema by its OID or name. Returns `None` for an unknown OID, and fails with
+    /// 3F000 for an unknown name.
     fn schema(&self, named: &Value) -> Result<Option<Access>>;
 
-    /// The same for a database; 3D000 for an unknown name.
+    /// Looks up the access privileges of a database by its OID or name. Returns `None` for an unknown OID, and fails with
+    /// 3D000 for an unknown name.
     fn database(&self, named: &Value) -> Result<Option<Access>>;
 }
 
-/// All that a function can ask of the catalog.
+/// All catalog lookups that are available to a function while a statement runs.
 pub trait CatalogLookup: NameLookup + AccessLookup + Send + Sync {}
 
 impl<T: NameLookup + AccessLookup + Send + Sync> CatalogLookup for T {}
 
-/// A lookup behind a pointer of one word, which keeps expressions small.
+/// A shared [`CatalogLookup`] behind a thin pointer, which keeps expressions small.
 pub type SharedLookup = Arc<Box<dyn CatalogLookup>>;

@@ -25,7 +25,8 @@ use crate::size::{check_length, heap_bytes};
 /// Calls that are sent to the session at once.
 const CALLS_PER_REQUEST: usize = 64;
 
-/// The values of several expressions. If the order of their calls matters, each row is finished before the next.
+/// Evaluates several expressions that may call routines over a batch. If the order of the calls matters, each row is
+/// finished before the next.
 pub async fn evaluate_all(
     expressions: &[Expr],
     batch: &RecordBatch,
@@ -49,7 +50,8 @@ pub async fn evaluate_all(
     columns.iter().map(whole).collect()
 }
 
-/// Whether there are several calls, and one of them has effects.
+/// Whether the expressions must be evaluated row by row: they have several calls of routines or sequence functions, and one
+/// call has side effects.
 pub fn is_ordered<'e>(expressions: impl IntoIterator<Item = &'e Expr>) -> bool {
     let (mut calls, mut has_effects) = (0, false);
     for e in expressions {
@@ -60,7 +62,7 @@ pub fn is_ordered<'e>(expressions: impl IntoIterator<Item = &'e Expr>) -> bool {
     calls > 1 && has_effects
 }
 
-/// Whether the work between the calls is so little that a session's worker can do it.
+/// Whether an expression, apart from its routine calls, is cheap enough to be evaluated on a session's worker thread.
 pub fn is_light(e: &Expr) -> bool {
     const NODES_MAX: usize = 256;
     let mut nodes = 0;
@@ -72,7 +74,8 @@ pub fn is_light(e: &Expr) -> bool {
     })
 }
 
-/// The rows for which a condition is true. A term of it runs only for rows that have passed those before it.
+/// Returns the rows of a batch for which a condition is true. Each term of an `AND` is evaluated only for the rows that
+/// passed the earlier terms.
 pub async fn filter(
     condition: &Expr,
     mut batch: RecordBatch,

@@ -38,7 +38,7 @@ impl fmt::Debug for Compiled {
 }
 
 impl Compiled {
-    /// An expression over the columns of a scan's collection.
+    /// Compiles an expression over the columns of a scan's collection, so that the cores can evaluate it.
     pub fn new(expr: &Expr, scan: &Scan) -> Result<Compiled> {
         let position = |id: ColumnId| scan.position(id);
         let shown = expr.display(&|id| match position(id) {
@@ -69,7 +69,7 @@ impl Compiled {
         })
     }
 
-    /// The same for a condition, for which unknown is as good as false.
+    /// Compiles a filter condition over the columns of a scan's collection. A NULL result is treated as false.
     pub fn condition(expr: &Expr, scan: &Scan) -> Result<Compiled> {
         let compiled = Compiled::new(expr, scan)?;
         let terms = match &compiled.expr {

@@ -29,8 +29,8 @@ use crate::size::{check_length, heap_bytes};
 /// Rows of an operation over whole arrays that count as one unit of work.
 const ROWS_PER_UNIT: usize = 16;
 
-/// A value per row of `batch`. Without rows nothing is computed, constants neither: an operand with one
-/// value for all rows would meet one without any.
+/// Evaluates an expression for each row of `batch`. For an empty batch nothing is computed, not even constants, because a
+/// single-value operand would be combined with an empty one.
 pub fn evaluate(expr: &Expr, batch: &RecordBatch) -> Result<ArrayRef> {
     if batch.num_rows() == 0 {
         return Ok(new_empty_array(&arrow_type(&expr.data_type())));
@@ -38,8 +38,8 @@ pub fn evaluate(expr: &Expr, batch: &RecordBatch) -> Result<ArrayRef> {
     budget::scope(|| eval(expr, batch)?.into_array(batch.num_rows()))
 }
 
-/// The rows for which a condition is true, as a mask without NULLs. Where a term of an AND is not true, a later one
-/// does not fail.
+/// Returns a mask without NULLs of the rows for which a condition is true. A term of an `AND` raises no error for a row for
+/// which an earlier term is not true.
 pub fn holds(condition: &Expr, batch: &RecordBatch) -> Result<BooleanArray> {
     let array = match condition {
         Expr::And(terms) => budget::scope(|| junction(terms, batch, Junction::Condition))?.array,
@@ -48,7 +48,7 @@ pub fn holds(condition: &Expr, batch: &RecordBatch) -> Result<BooleanArray> {
     Ok(true_only(array.as_boolean()))
 }
 
-/// A mask in which unknown counts as false.
+/// Returns the mask with its NULLs replaced by false.
 pub fn true_only(mask: &BooleanArray) -> BooleanArray {
     if mask.null_count() == 0 {
         mask.clone()
@@ -204,8 +204,8 @@ pub fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
     })
 }
 
-/// The rows of a batch one by one, for expressions that call functions of sequences more than once:
-/// what a call gives depends on those before it, and SQL computes a row as a whole before the next.
+/// Splits a batch into single rows if the expressions call sequence functions more than once, and otherwise returns `None`.
+/// The result of such a call depends on earlier calls, and SQL finishes each row before the next.
 pub fn row_by_row<'a>(
     expressions: impl IntoIterator<Item = &'a Expr>,
     batch: &RecordBatch,
@@ -315,8 +315,8 @@ fn call(
     })
 }
 
-/// Counts one pass over the arguments of a kernel, and room for a result of twice their size. A kernel that
-/// needs more time or memory counts that itself.
+/// Charges a function call to the statement's budget: one pass over the arguments, and memory for a result of twice their
+/// size. A kernel that needs more time or memory must charge that itself.
 pub fn pay_for_call(arguments: &[Value]) {
     let size: usize = arguments.iter().map(heap_bytes).sum();
     budget::scan(size);

@@ -51,13 +51,13 @@ impl<'a> Given<'a> {
         value.clone().coerce(data_type)
     }
 
-    /// The expression with everything known filled in. A constant part whose evaluation fails is
-    /// left alone: it may never be reached.
+    /// Substitutes parameters and environment values into an expression, and folds its constant parts. A constant part
+    /// whose evaluation fails is left unchanged, because it may never be reached.
     pub fn fold(&self, expr: Expr) -> Result<Expr> {
         expr.transform(&mut |e| self.fold_node(e))
     }
 
-    /// A value, for the places where SQL wants one per statement.
+    /// Evaluates an expression to a single value, for the places where SQL requires one value per statement.
     pub fn value(&self, expr: &Expr) -> Result<Value> {
         budget::tick();
         match expr {
@@ -88,7 +88,7 @@ impl<'a> Given<'a> {
         }
     }
 
-    /// One node, its operands being folded already.
+    /// Folds one expression node whose operands are already folded.
     pub fn fold_node(&self, e: Expr) -> Result<Expr> {
         match e {
             Expr::Parameter(index, data_type) => Ok(Expr::Constant(
@@ -161,19 +161,19 @@ const PREPARED_BYTES_MAX: usize = 1 << 10;
 /// Most bytes that the values kept with one prepared statement take together.
 const PREPARED_BYTES_TOTAL: usize = 16 << 10;
 
-/// Computes once, for all executions of a prepared statement, what comes to the same in each.
+/// Folds constants once when a statement is prepared, for all of its executions.
 ///
-/// A plan is kept for long and preparing is charged to no statement, so this is for the small:
-/// operands and values of at most [`PREPARED_BYTES_MAX`], [`PREPARED_BYTES_TOTAL`] of values in
-/// all, and no calls that make text, documents or bytes, which may be far longer than their
-/// operands (`repeat`). The rest, and what fails, stays as it is and is left to the executions.
+/// A plan is cached for a long time and preparing is charged to no statement, so only small values are folded. Each operand
+/// and result has at most [`PREPARED_BYTES_MAX`], and all results together at most [`PREPARED_BYTES_TOTAL`]. Calls that
+/// return text, documents or bytes are not folded, because their results may be far longer than their operands (`repeat`).
+/// Everything else, including expressions that fail, is left to each execution.
 #[derive(Default)]
 pub struct Preparation {
     kept_bytes: usize,
 }
 
 impl Preparation {
-    /// One node of a statement that is bound, its operands being folded already.
+    /// Folds one expression node of a bound statement. Its operands must already be folded.
     pub fn fold_node(&mut self, e: Expr) -> Expr {
         let is_left = match &e {
             Expr::Constant(..) | Expr::And(_) | Expr::Or(_) => true,
@@ -250,7 +250,8 @@ fn in_elements(operand: Box<Expr>, array: &Expr) -> Result<Expr> {
     Ok(Expr::InList(operand, list))
 }
 
-/// A cast without the detour over an array of one: a large INSERT has one for each of its values.
+/// Casts a constant directly, without building a one-row array. This matters for a large `INSERT`, which has a cast for
+/// each value.
 pub fn cast_constant(operand: Box<Expr>, to: DataType, explicit: bool) -> Expr {
     let cast = match operand.constant() {
         Some(value) if operand.data_type() == to => Ok(value.clone()),

@@ -24,7 +24,7 @@ pub(crate) const LIST_MAX: usize = 8;
 /// So many constants of a set are shown.
 const SHOWN_MAX: usize = 5;
 
-/// Constants of one type, made ready to be looked up.
+/// The constants of an `IN` list, all of one type, prepared for fast lookups.
 pub struct ConstantSet {
     /// As they were written, without NULLs.
     values: Vec<Value>,
@@ -45,7 +45,7 @@ enum Lookup {
     Sorted(Vec<Value>),
 }
 
-/// The same bits for floats that are equal.
+/// Returns the bits of a float, normalized so that floats that are equal in SQL have equal bits.
 fn bits(x: f64) -> i64 {
     match x.is_nan() {
         true => f64::NAN.to_bits() as i64,
@@ -100,7 +100,7 @@ impl Lookup {
 }
 
 impl ConstantSet {
-    /// `values` have the type `data_type`, or are NULL.
+    /// Builds a set from `values`, each of which must be NULL or have the type `data_type`.
     pub fn new(values: Vec<Value>, data_type: DataType) -> Result<ConstantSet> {
         let all = values.len();
         let values: Vec<Value> = values.into_iter().filter(|v| !v.is_null()).collect();
@@ -122,7 +122,8 @@ impl ConstantSet {
         })
     }
 
-    /// The same of the result of a subquery. An index looks such a set up as a whole, and `EXPLAIN` does not show it.
+    /// Builds a set from the result of a subquery. An index looks up such a set as a whole, and `EXPLAIN` does not show its
+    /// values.
     pub fn computed(values: Vec<Value>, data_type: DataType) -> Result<ConstantSet> {
         Ok(ConstantSet {
             is_computed: true,
@@ -134,7 +135,8 @@ impl ConstantSet {
         self.is_computed
     }
 
-    /// The set of a list, if it is one of constants only and worth it.
+    /// Builds a set from an `IN` list. Returns `None` if the list is too short to benefit, or has an item that is not a
+    /// constant.
     pub fn of(operand: &Expr, list: &[Expr]) -> Option<ConstantSet> {
         if list.len() <= threshold(LIST_MAX, 1) {
             return None;
@@ -156,7 +158,7 @@ impl ConstantSet {
         &self.values
     }
 
-    /// Nothing is in it, not even NULL.
+    /// Whether the set has no values, not even NULL.
     pub fn is_empty(&self) -> bool {
         self.values.is_empty() && !self.has_null
     }

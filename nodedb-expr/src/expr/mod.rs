@@ -43,52 +43,53 @@ impl fmt::Debug for ColumnId {
     }
 }
 
-/// What a literal or parameter is before its context gives it a type.
+/// A literal or parameter whose type is not yet determined by its context.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Unknown {
     Null,
-    /// With its position in the statement, 0 when that is not known.
+    /// A string literal, with its position in the statement. The position is 0 if it is not known.
     Text(String, u32),
     Parameter(usize),
 }
 
-/// What volatile calls depend on besides their arguments, one for the whole statement.
+/// The state that volatile calls depend on besides their arguments. All calls of a statement share it.
 pub struct State {
-    /// The number that the next call of `random()` draws from.
+    /// The counter from which the next call of `random()` derives its value.
     pub numbers: AtomicU64,
     pub sessions: Arc<dyn Sessions>,
-    /// Who acts on them.
+    /// The role on whose behalf functions act on other sessions.
     pub role: RoleId,
     pub sequences: Option<Arc<dyn Sequences>>,
 }
 
-/// A typed expression. Operands of comparisons, branches of CASE and arguments of calls have been
-/// cast to what they are compared as, returned as or declared as.
+/// A typed expression. The operands of comparisons, the branches of `CASE` and the arguments of calls are already cast to
+/// the required types.
 #[derive(Clone)]
 pub enum Expr {
     Column {
         id: ColumnId,
         data_type: DataType,
-        /// Set when the column belongs to a query around the one that refers to it.
+        /// Whether the column belongs to an enclosing query, which makes this a correlated reference.
         outer: bool,
     },
     Constant(Value, DataType),
     Parameter(usize, DataType),
-    /// Only inside the binder: no type yet.
+    /// A literal or parameter that has no type yet. It occurs only inside the binder.
     Unknown(Unknown),
     Call {
         function: &'static Function,
         arguments: Vec<Expr>,
         returns: DataType,
     },
-    /// A volatile call, with the state it draws from (put in when a plan is instantiated).
+    /// A call of a volatile function. Its state is filled in when the plan is instantiated.
     Volatile {
         function: &'static Function,
         arguments: Vec<Expr>,
         returns: DataType,
         state: Option<Arc<State>>,
     },
-    /// A call of a function of privileges, with the catalog that it looks things up in. Cores do not compute it.
+    /// A call of a function that reads the catalog, such as a privilege check, with the catalog that it reads. Cores do not
+    /// evaluate it.
     Access {
         function: &'static Function,
         arguments: Vec<Expr>,
@@ -107,11 +108,11 @@ pub enum Expr {
     Or(Vec<Expr>),
     Not(Box<Expr>),
     IsNull(Box<Expr>),
-    /// `operand IN (list)`, of one type.
+    /// `operand IN (list)`. The operand and the items have the same type.
     InList(Box<Expr>, Vec<Expr>),
-    /// [`Expr::InList`] of many constants, once they are known.
+    /// An [`Expr::InList`] with many constants, converted to a set once their values are known.
     InSet(Box<Expr>, Arc<ConstantSet>),
-    /// `operand = ANY (array)`, of an array of the operand's type.
+    /// `operand = ANY (array)`. The array's elements have the operand's type.
     InArray(Box<Expr>, Box<Expr>),
     Case {
         branches: Vec<(Expr, Expr)>,
@@ -122,13 +123,14 @@ pub enum Expr {
     Cast {
         operand: Box<Expr>,
         to: DataType,
-        /// Assignment refuses what would be cut off; an explicit cast cuts.
+        /// Whether the cast is explicit. An explicit cast truncates a value that is too long, whereas an assignment cast
+        /// fails.
         explicit: bool,
     },
     Subquery(Box<Subquery>),
     /// Computes a value once, for a body that uses it several times.
     With(Box<Expr>, Box<Expr>),
-    /// The value of the innermost [`Expr::With`] whose body this is in.
+    /// A reference to the value that the innermost enclosing [`Expr::With`] computes.
     Shared(DataType),
 }
 
@@ -245,7 +247,7 @@ impl Expr {
         }
     }
 
-    /// The expression below casts that keep every value.
+    /// Strips the lossless casts from the top of the expression.
     pub fn without_widening(&self) -> &Expr {
         match self {
             Expr::Cast { operand, to, .. }
@@ -257,7 +259,7 @@ impl Expr {
         }
     }
 
-    /// The column that this is, perhaps in a wider type.
+    /// Returns the column if the expression is a column reference, possibly under lossless casts.
     pub fn as_column(&self) -> Option<ColumnId> {
         match self.without_widening() {
             Expr::Column { id, .. } => Some(*id),
@@ -265,7 +267,7 @@ impl Expr {
         }
     }
 
-    /// The columns of an equality of two columns.
+    /// Returns both columns if the expression is an equality of two columns.
     pub fn equated(&self) -> Option<(ColumnId, ColumnId)> {
         match self {
             Expr::Compare(CompareOp::Eq, l, r) => l.as_column().zip(r.as_column()),
@@ -273,7 +275,8 @@ impl Expr {
         }
     }
 
-    /// Operands, in order; a subquery's own plan is not entered, its left operand is.
+    /// Iterates over the operands in order. For a subquery, it yields the left operand but does not enter the subquery's
+    /// plan.
     pub fn children(&self) -> impl Iterator<Item = &Expr> {
         operands!(self, &)
     }
@@ -303,7 +306,7 @@ impl Expr {
         f(self)
     }
 
-    /// Replaces the topmost parts for which `f` gives something.
+    /// Replaces each topmost subexpression for which `f` returns a replacement.
     pub fn replace(mut self, f: &dyn Fn(&Expr) -> Option<Expr>) -> Expr {
         if let Some(other) = f(&self) {
             budget::tick();
@@ -330,7 +333,7 @@ impl Expr {
         found
     }
 
-    /// Columns it reads, each once, in the order of their first use.
+    /// Returns the columns that the expression reads, each once, in the order of their first use.
     pub fn columns(&self) -> Vec<(ColumnId, DataType)> {
         let mut seen = Vec::new();
         self.visit(&mut |e| {
@@ -344,7 +347,7 @@ impl Expr {
         seen
     }
 
-    /// How many functions of sequences it calls.
+    /// Counts the expression's calls of sequence, advisory lock and notification functions.
     pub fn sequence_calls(&self) -> usize {
         let mut calls = 0;
         self.visit(&mut |e| {
@@ -359,7 +362,7 @@ impl Expr {
         self.any(|e| matches!(e, Expr::Subquery(_)))
     }
 
-    /// Whether it may fail, or do something, for some value of its columns.
+    /// Whether the expression may fail or have a side effect for some values of its columns.
     pub fn may_fail(&self) -> bool {
         self.any(|e| {
             !matches!(
@@ -384,7 +387,7 @@ impl Expr {
         !self.clone().replace(&bare).may_fail()
     }
 
-    /// No column, parameter, subquery or volatile call in it.
+    /// Whether the expression has no column, parameter, subquery or volatile call.
     pub fn is_constant(&self) -> bool {
         !self.any(|e| {
             matches!(
@@ -409,7 +412,7 @@ impl fmt::Debug for Expr {
 }
 
 impl Expr {
-    /// As SQL text, with columns named by `name`.
+    /// Formats the expression as SQL text. `name` supplies the names of columns.
     pub fn display(&self, name: &dyn Fn(ColumnId) -> String) -> String {
         struct Shown<'a>(&'a Expr, &'a dyn Fn(ColumnId) -> String);
         impl fmt::Display for Shown<'_> {

@@ -16,7 +16,7 @@ use super::rel::Scan;
 use crate::batch::arrow_failure;
 use crate::expr::{ColumnId, Expr, eval};
 
-/// The tree below a partitioned table.
+/// The tree of partitions below a partitioned table.
 #[derive(Debug)]
 pub struct Partitions {
     pub root: Level,
@@ -25,21 +25,21 @@ pub struct Partitions {
     pub oid: ColumnId,
 }
 
-/// A partition that has rows.
+/// A leaf partition, which stores rows and is not partitioned further.
 #[derive(Debug)]
 pub struct Leaf {
     pub scan: Scan,
-    /// For each column of the root, its position here. `None` for a hidden one.
+    /// For each column of the root table, its position in this partition. `None` for a hidden column.
     pub positions: Vec<Option<usize>>,
-    /// For each index of the root's scan, the one that corresponds to it.
+    /// For each index of the root table's scan, the corresponding index of this partition, if there is one.
     pub indexes: Vec<Option<Arc<Index>>>,
 }
 
-/// One partitioned table of a tree.
+/// One partitioned table in a partition tree: the root or an inner node.
 #[derive(Debug)]
 pub struct Level {
     pub table: Arc<Collection>,
-    /// Over the columns of the root's scan.
+    /// The expressions of the partition key, over the columns of the root table's scan.
     pub key: Vec<Expr>,
     pub children: Vec<Child>,
     /// The keys of range and list partitions in ascending order, each with its child.
@@ -80,7 +80,7 @@ impl Level {
         }
     }
 
-    /// To be called after the last [`Level::add`].
+    /// Sorts the ranges of the partitions. It must be called after the last [`Level::add`].
     pub fn sorted(mut self) -> Level {
         self.ranges.sort();
         self
@@ -94,7 +94,7 @@ impl Level {
             .map_or(Strategy::Range, |own| own.strategy)
     }
 
-    /// The child that takes a row with these values of the key.
+    /// Returns the child partition that accepts a row with these values of the partition key, if there is one.
     pub fn child_for(&self, values: &[Value]) -> Result<Option<usize>> {
         // Every other modulus is a factor of the largest.
         if let Some(largest) = self.hashes.iter().map(|own| own.0).max() {
@@ -115,7 +115,7 @@ impl Level {
             .or(self.default))
     }
 
-    /// Marks the children that can have keys of a range.
+    /// Sets `marks` for the child partitions that can hold keys in the given range.
     pub fn mark(&self, (from, to): &KeyRange, marks: &mut [bool]) {
         let first = self.ranges.partition_point(|(range, _)| range.1 <= *from);
         let (mut covered, mut has_gap) = (from, false);
@@ -135,8 +135,8 @@ impl Level {
         }
     }
 
-    /// Sets the leaf for each of `rows`, which are positions in `batch`. `position`: of a column in the batch. Fails with
-    /// 23514 for a row that no partition takes.
+    /// Finds the leaf partition for each of `rows`, which are positions in `batch`, and stores it in `leaves`. `position`
+    /// maps a column to its position in the batch. Fails with 23514 for a row that no partition accepts.
     pub fn route(
         &self,
         batch: &RecordBatch,
@@ -208,7 +208,7 @@ impl Level {
     }
 }
 
-/// These rows of a batch, in this order.
+/// Returns a batch with the rows of `batch` at the positions `rows`, in that order.
 pub fn take(batch: &RecordBatch, rows: &[u32]) -> Result<RecordBatch> {
     let rows = arrow::array::UInt32Array::from(rows.to_vec());
     arrow::compute::take_record_batch(batch, &rows).map_err(arrow_failure)
@@ -280,7 +280,7 @@ pub fn has_same_key(parent: &Collection, partition: &Collection) -> bool {
     parent.has_primary_key() && names(parent, &parent.key) == names(partition, &partition.key)
 }
 
-/// The foreign key of a partition that corresponds to one of its parent.
+/// Finds the foreign key of a partition that corresponds to the foreign key `key` of its parent.
 pub fn same_reference<'a>(
     parent: &Collection,
     key: &Reference,
@@ -305,7 +305,7 @@ pub fn same_reference<'a>(
     same.min_by_key(|own| own.name != key.name)
 }
 
-/// The position of the foreign key of `parent` that one of its partition corresponds to.
+/// Returns the position of the foreign key of `parent` that corresponds to the partition's foreign key `own`.
 pub fn parent_reference(
     parent: &Collection,
     partition: &Collection,
@@ -317,7 +317,8 @@ pub fn parent_reference(
         .position(|key| same_reference(parent, key, partition) == Some(own))
 }
 
-/// For each of a table's indexes, that of a partition which corresponds to it. Each is used once, older ones first.
+/// Returns the corresponding index of a partition for each index of its parent. Each index of the partition is used at most
+/// once, and older ones are used first.
 pub fn same_indexes(
     (parent, indexes): (&Collection, &[Arc<Index>]),
     (partition, mut own): (&Collection, Vec<Arc<Index>>),

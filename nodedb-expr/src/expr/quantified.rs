@@ -9,7 +9,8 @@ use crate::function::record::internal;
 use crate::function::resolve::resolve;
 use crate::function::{Argument, Function, wrong_arguments};
 
-/// Its arguments: the value, the array, the name of the operator, whether that is negated, and whether it is `ANY`.
+/// The function that applies an operator with `ANY` or `ALL` to an array. Its arguments are the value, the array, the
+/// operator's name, whether the operator is negated, and whether the quantifier is `ANY`.
 pub static QUANTIFIED: Function = internal("quantified", &[Argument::Any], |values, _| {
     let [
         left,

@@ -37,7 +37,7 @@ pub enum Rel {
     Scan(Scan),
     Virtual {
         table: VirtualRef,
-        /// One per column of the table.
+        /// The id of each column of the virtual table.
         columns: Vec<ColumnId>,
     },
     Values {
@@ -58,8 +58,8 @@ pub enum Rel {
         right: Box<Rel>,
         on: Expr,
     },
-    /// The rows of `left` with one more column: SQL's `EXISTS`, `IN` or `ANY` over the rows of `right`
-    /// for which `on` is true. It is the OR of the comparisons over these rows, three-valued.
+    /// A mark join, which implements `EXISTS`, `IN` and `ANY`. It returns the rows of `left` with an added Boolean column:
+    /// the three-valued `OR` of the comparisons over the rows of `right` for which `on` is true.
     Mark {
         left: Box<Rel>,
         right: Box<Rel>,
@@ -68,10 +68,10 @@ pub enum Rel {
         /// Comparisons of a left value with a right one, joined by AND; none for `EXISTS`.
         compare: Vec<(CompareOp, Expr, Expr)>,
     },
-    /// The rows of a part that several operators read.
+    /// Reads the rows of a shared subplan, which several operators read.
     Shared {
         part: usize,
-        /// One per column of the part, in its order.
+        /// The id and type of each column of the shared subplan, in its order.
         columns: Vec<(ColumnId, DataType)>,
     },
     Aggregate {
@@ -79,7 +79,7 @@ pub enum Rel {
         keys: Vec<(ColumnId, Expr)>,
         /// Positions of keys per grouping set; `None` for plain GROUP BY.
         sets: Option<Vec<Vec<usize>>>,
-        /// The column that tells which set a row is of, where `GROUPING()` asks.
+        /// The aggregate calls, each with the id of its result column.
         aggregates: Vec<(ColumnId, AggregateCall)>,
     },
     Window {
@@ -97,9 +97,9 @@ pub enum Rel {
     },
     Distinct {
         input: Box<Rel>,
-        /// `DISTINCT ON`: these decide; else all columns.
+        /// The expressions of `DISTINCT ON`. With `None`, rows are compared by all columns.
         on: Option<Vec<Expr>>,
-        /// Order within equal rows, for `DISTINCT ON`.
+        /// The order that decides which row `DISTINCT ON` keeps among rows with equal keys.
         order: Vec<SortKey>,
     },
     SetOperation {
@@ -109,7 +109,8 @@ pub enum Rel {
         right: Box<Rel>,
         columns: Vec<(ColumnId, DataType)>,
     },
-    /// `WITH RECURSIVE`: the rows of `start`, then of `step` over those of the round before.
+    /// `WITH RECURSIVE`: returns the rows of `start`, and then repeatedly the rows of `step`, which reads the rows of the
+    /// previous round.
     Recursive {
         name: String,
         columns: Vec<(ColumnId, DataType)>,
@@ -117,15 +118,15 @@ pub enum Rel {
         step: Box<Rel>,
         all: bool,
     },
-    /// Inside a recursive step: the rows of the round before.
+    /// The working table inside a recursive step, which holds the rows of the previous round.
     Working {
         name: String,
         columns: Vec<(ColumnId, DataType)>,
     },
     /// The paths of a quantified edge pattern.
     Walk(Box<walk::Walk>),
-    /// Every row of the input once for each value of its functions that give rows; where one gives
-    /// fewer values than another it is NULL.
+    /// Evaluates set-returning functions, and repeats each input row once for each returned value. A function that returns
+    /// fewer values than another is padded with NULL.
     Expand {
         input: Box<Rel>,
         calls: Vec<(ColumnId, SetCall)>,
@@ -147,41 +148,43 @@ pub enum Rel {
 /// A read of one collection.
 #[derive(Clone, Debug)]
 pub struct Scan {
-    /// No other scan of a plan's tree has it.
+    /// The id of the scan, which is unique within the plan's tree.
     pub id: u32,
-    /// What the statement calls it.
+    /// The name or alias by which the statement refers to the collection.
     pub name: String,
     pub collection: Arc<Collection>,
-    /// Public indexes.
+    /// The collection's indexes that are in the public state, so that queries may use them.
     pub indexes: Arc<[Arc<Index>]>,
-    /// One per column of the collection.
+    /// The id of each column of the collection.
     pub columns: Vec<ColumnId>,
-    /// Surrogate, version, shard and key of the row.
+    /// The ids of the four system columns that identify a row: its surrogate, version, shard and key.
     pub identity: [ColumnId; 4],
-    /// What an index must tell about a row.
+    /// The values that an index must supply for each row, such as full-text matches and scores.
     pub extras: Vec<Extra>,
-    /// Hidden columns and the expressions that they hold, for which there are indexes.
+    /// The hidden columns that back expression indexes, each with the expression that it stores.
     pub computed: Vec<(ColumnId, Expr)>,
-    /// Number of shards and seed of the key hash, once a plan is made for an execution.
+    /// The number of shards and the seed of the key hash. They are set when a plan is made for an execution.
     pub shards: Option<(u16, u64)>,
-    /// What row policies say, where that needs the row alone. It is a condition above the scan as well.
+    /// The condition of the row policies, if it depends only on the row itself. It is also applied as a filter above the
+    /// scan.
     pub allowed: Option<Expr>,
-    /// Row policies need more than the row.
+    /// Whether the visibility of a row depends on more than the row itself, as with a row policy that `allowed` cannot
+    /// express.
     pub is_fenced: bool,
     pub hints: ScanHints,
-    /// Set where a statement reads a partitioned table.
+    /// The tree of partitions, if the scan reads a partitioned table.
     pub partitions: Option<Arc<super::partition::Partitions>>,
 }
 
-/// A value that only an index can give: that of `text_match`, `bm25_score` and the like.
+/// A per-row value that only an index can supply, such as the result of `text_match` or `bm25_score`.
 #[derive(Clone, Debug)]
 pub struct Extra {
     pub column: ColumnId,
     pub index: Arc<Index>,
     pub function: &'static TextFunction,
-    /// The call's other argument.
+    /// The search query, which is the call's argument other than the searched column or table.
     pub query: Expr,
-    /// Of one column, not of the relation.
+    /// The position of the searched column, if the call names one column instead of the whole relation.
     pub on_column: Option<usize>,
 }
 
@@ -218,8 +221,8 @@ impl Scan {
         self.identity.into_iter().zip(types).chain(partition)
     }
 
-    /// All that may be asked of it: the collection's columns, the row's identity, and what indexes
-    /// tell.
+    /// Returns all columns that the scan can supply: the collection's columns, the row's identity, and the values from
+    /// indexes.
     pub fn visible(&self) -> Vec<(ColumnId, DataType)> {
         let own = self.columns.iter().zip(&self.collection.columns);
         let own = own.map(|(id, c)| (*id, c.data_type.unrounded()));
@@ -234,7 +237,7 @@ impl Scan {
         own.chain(identity).chain(extras).collect()
     }
 
-    /// The keys as bytes, if a condition says that the row's key is one of them.
+    /// Returns the keys, as bytes, if `condition` tests whether the row's key is in a set of constants.
     pub fn key_set<'e>(&self, condition: &'e Expr) -> Option<&'e [Value]> {
         match condition {
             Expr::InSet(key, set) if key.as_column() == Some(self.identity[3]) => {
@@ -244,8 +247,8 @@ impl Scan {
         }
     }
 
-    /// Whether the indexes are asked for nothing but truths that are whole terms of a condition.
-    /// Scores, and truths inside other expressions, are columns that only the executor can test.
+    /// Whether `condition` uses values from indexes only as Boolean matches that are whole terms. Scores, and matches
+    /// inside other expressions, are columns that only the executor can test.
     pub fn is_plain(&self, condition: &Expr) -> bool {
         let extra = |id: ColumnId| self.extras.iter().find(|extra| extra.column == id);
         match condition {
@@ -329,7 +332,7 @@ pub enum WindowKind {
     LastValue,
     NthValue,
     Aggregate(AggregateKind),
-    /// `rrf` and `facet`. The binder replaces them, so no plan has one.
+    /// A call of `rrf` or `facet`. The binder rewrites these calls, so they never appear in a plan.
     Fusion,
     Facet,
 }
@@ -346,7 +349,7 @@ pub struct WindowCall {
 }
 
 impl WindowCall {
-    /// All its expressions.
+    /// Iterates over all expressions of the window call.
     pub fn expressions(&self) -> impl Iterator<Item = &Expr> {
         let frame = self.frame.iter().flat_map(|frame| {
             let offsets = [frame.start.offset(), frame.end.offset()];
@@ -400,10 +403,11 @@ pub enum FrameUnits {
     Groups,
 }
 
-/// An offset refers to no column of the input, so it is the same for all rows of a partition.
+/// The start or the end of a window frame. An offset refers to no column of the input, so it is the same for all rows of a
+/// partition.
 #[derive(Clone, Debug)]
 pub enum FrameBound {
-    /// `None`: unbounded.
+    /// `offset PRECEDING`, or `UNBOUNDED PRECEDING` for `None`.
     Preceding(Option<Expr>),
     CurrentRow,
     Following(Option<Expr>),
@@ -425,7 +429,7 @@ impl FrameBound {
     }
 }
 
-/// A call of a function that gives a row per value.
+/// A call of a set-returning function.
 #[derive(Clone, Debug)]
 pub struct SetCall {
     pub kind: SetCallKind,
@@ -448,7 +452,7 @@ pub enum SetCallKind {
     /// `generate_series(start, stop, step)`.
     Series,
     Function(&'static SetFunction),
-    /// The session runs it. One that returns no set gives one row.
+    /// A call of a routine, which the session runs. A routine that does not return a set produces one row.
     Routine(Arc<Callee>),
     /// Numbers the rows that the other calls give for one input row.
     Ordinality,
@@ -459,7 +463,7 @@ pub enum SetCallKind {
 pub struct Subquery {
     pub kind: SubqueryKind,
     pub rel: Rel,
-    /// Its output columns.
+    /// The subquery's output columns.
     pub columns: Vec<(ColumnId, DataType)>,
     /// The left side of IN and ANY.
     pub operand: Option<Expr>,
@@ -659,7 +663,7 @@ impl Rel {
         Ok(())
     }
 
-    /// The columns that it gives.
+    /// Returns the output columns of the relation.
     pub fn columns(&self) -> Vec<(ColumnId, DataType)> {
         budget::tick();
         match self {
@@ -725,7 +729,7 @@ impl Rel {
         }
     }
 
-    /// Columns of queries around this one that it refers to.
+    /// Returns the columns of enclosing queries that the relation refers to.
     pub fn outer_columns(&self) -> Vec<(ColumnId, DataType)> {
         let mut copy = self.clone();
         let mut found = Vec::new();
@@ -773,7 +777,7 @@ impl Rel {
         }
     }
 
-    /// The same rows behind a security barrier: only leakproof conditions are moved below it.
+    /// Wraps the relation in a security barrier. Only leakproof conditions are pushed down below it.
     pub fn barrier(self) -> Rel {
         Rel::Limit {
             input: Box::new(self),
@@ -792,7 +796,8 @@ impl Rel {
         matches!(self, Rel::Values { rows, .. } if rows.is_empty())
     }
 
-    /// Replaces what never has a row by no rows, and drops the operators above it.
+    /// Replaces subtrees that can never return a row with an empty relation, and drops the operators above them that become
+    /// empty too.
     pub fn prune(&mut self) {
         for input in self.inputs_mut() {
             input.prune();
@@ -847,7 +852,7 @@ impl Rel {
         });
     }
 
-    /// Visits everything that has no input, also inside subqueries.
+    /// Visits every leaf operator, including those inside subqueries.
     pub fn leaves_mut(&mut self, f: &mut dyn FnMut(&mut Rel)) {
         match self.inputs().is_empty() {
             true => f(self),

@@ -11,8 +11,8 @@ use super::{ColumnId, Expr};
 use crate::function::{Kernel, cast};
 use crate::size::check_length;
 
-/// Whether Arrow's form of a value gives back the very value. Open numerics lose trailing zeros
-/// there and intervals have another range.
+/// Whether values of the type survive a round trip through Arrow unchanged. In Arrow, numerics without a fixed scale lose
+/// trailing zeros, and intervals have another range.
 pub fn is_same_in_arrow(data_type: &DataType) -> bool {
     match data_type {
         // What is shown has blanks that the row has not.
@@ -43,7 +43,8 @@ pub fn is_same_in_arrow(data_type: &DataType) -> bool {
     }
 }
 
-/// The value that [`super::eval`] would give. `column` returns a column's value. `None`: use `eval`.
+/// Evaluates a simple expression for one row, with the same result as [`super::eval`]. `column` returns a column's value.
+/// If the result is `None`, the caller must use `eval`.
 pub fn value(expr: &Expr, column: &impl Fn(ColumnId) -> Option<Value>) -> Option<Value> {
     if !is_same_in_arrow(&expr.data_type()) {
         return None;

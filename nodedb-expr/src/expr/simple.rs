@@ -21,7 +21,7 @@ use crate::size::{check_length, heap_bytes};
 /// Most nodes of an expression that counts as light.
 const LIGHT_NODES_MAX: usize = 64;
 
-/// What an expression is evaluated with.
+/// The parameters and the environment with which a simple expression is evaluated.
 pub trait Inputs {
     /// The value of a parameter, which has the parameter's type.
     fn parameter(&self, index: usize) -> Result<Value>;
@@ -30,7 +30,7 @@ pub trait Inputs {
     fn environment(&self) -> Environment;
 }
 
-/// An expression that can be evaluated without a plan, and repeated.
+/// An expression that can be evaluated repeatedly without a plan.
 pub struct SimpleExpression {
     expr: Expr,
     data_type: DataType,
@@ -57,7 +57,7 @@ impl SimpleExpression {
         })
     }
 
-    /// Whether it takes a few steps on integers, so that it needs no [`budget`] scope.
+    /// Whether the expression needs only a few integer operations, and so no [`budget`] scope.
     pub fn is_light(&self) -> bool {
         self.is_light
     }
@@ -325,7 +325,7 @@ pub fn is_same_type(left: DataType, right: DataType) -> bool {
     plain(left) == plain(right)
 }
 
-/// The memory that a value holds besides itself, bytes.
+/// Returns the heap memory that a value owns, in bytes.
 pub fn value_bytes(value: &Value) -> usize {
     heap_bytes(value)
 }

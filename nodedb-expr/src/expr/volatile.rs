@@ -45,7 +45,8 @@ impl Expr {
         self.calls(Sought::Routines)
     }
 
-    /// Fails with 0A000 if it calls a routine. `place`: where it stands, such as "in a policy".
+    /// Fails with 0A000 if the expression calls a routine. `place` describes the context for the error message, such as "in
+    /// a policy".
     pub fn refuse_calls(&self, place: &str) -> Result<()> {
         match self {
             Expr::Routine { callee, .. } => Err(not_callable(callee, place)),

@@ -84,7 +84,7 @@ static ABSENT: &[&str] = &[
 /// Families of functions, by the beginnings of their names.
 static FAMILIES: &[&str] = &["lo_", "pg_stat_get_", "pgp_", "xml"];
 
-/// Whether the function exists elsewhere.
+/// Whether PostgreSQL or one of its known extensions has this function, but NodeDB does not.
 pub fn is_absent(name: &str) -> bool {
     ABSENT.binary_search(&name).is_ok() || FAMILIES.iter().any(|f| name.starts_with(f))
 }

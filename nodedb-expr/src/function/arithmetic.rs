@@ -31,7 +31,7 @@ pub(crate) fn division_by_zero() -> Failure {
     Failure::new(SqlState::DivisionByZero, "division by zero")
 }
 
-/// A primitive result from two primitive operands, NULL when one is.
+/// Applies `f` row by row to two operands of primitive Arrow types. The result is NULL if either operand is NULL.
 pub(crate) fn binary<A, B, O>(
     arguments: &[Evaluated],
     rows: usize,
@@ -58,7 +58,7 @@ where
     Ok(Arc::new(results.finish()))
 }
 
-/// A primitive result from one primitive operand.
+/// Applies `f` row by row to one operand of a primitive Arrow type.
 pub(crate) fn unary<A, O>(
     arguments: &[Evaluated],
     f: impl Fn(A::Native) -> Result<O::Native>,
@@ -172,7 +172,8 @@ const ANY_F8: fn(f64, f64) -> bool = |_, _| true;
 const FACTOR_F4: fn(f32, f32) -> bool = |x, y| x == 0.0 || y == 0.0;
 const FACTOR_F8: fn(f64, f64) -> bool = |x, y| x == 0.0 || y == 0.0;
 
-/// A numeric with so many digits before and behind the point; an open one if they are more than 38.
+/// Returns the numeric type with `whole` digits before the point and `scale` digits after it. Beyond 38 digits in total, it
+/// returns an unconstrained `numeric`.
 pub(super) fn sized(whole: u8, scale: u8) -> DataType {
     match whole + scale {
         all @ ..=DIGITS_MAX => DataType::Numeric(Some((all, scale))),

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::size::heap_bytes;
 
-/// The constructor's name, which SQL cannot call.
+/// The name of the function behind `ARRAY[…]`. SQL cannot call it by this name.
 pub const MADE: &str = "ARRAY";
 
 const A: Argument = Argument::Array;
@@ -87,7 +87,7 @@ fn shaped(dimensions: &[Dimension], items: &[Value], returns: &DataType) -> Resu
     }
 }
 
-/// `ARRAY[…]` of arrays: they become the parts of one more dimension.
+/// The function behind `ARRAY[…]` with arrays as elements. It stacks them into an array with one more dimension.
 pub static STACKED: Function = super::record::internal(MADE, &[A], |parts, returns| {
     let message = "multidimensional arrays must have array expressions with matching dimensions";
     stacked(parts, returns, subscript_error(message))
@@ -95,7 +95,7 @@ pub static STACKED: Function = super::record::internal(MADE, &[A], |parts, retur
 .variadic()
 .sees_null();
 
-/// Fails with `mismatch` for parts of different shapes.
+/// Stacks arrays into an array with one more dimension. Fails with `mismatch` if they have different shapes.
 pub(super) fn stacked(parts: &[Value], returns: &DataType, mismatch: Failure) -> Result<Value> {
     let inner = parts.first().map(shape).unwrap_or_default();
     let mut all = Vec::new();
@@ -115,7 +115,7 @@ pub(super) fn stacked(parts: &[Value], returns: &DataType, mismatch: Failure) ->
     }
 }
 
-/// The parts of the outermost dimension: elements, or arrays of one dimension less.
+/// Splits an array along its outermost dimension, into elements or into arrays with one dimension less.
 pub(super) fn outer_parts(array: &Array) -> Result<Vec<Value>> {
     match (&array.dimensions()[..], array.items()?) {
         ([] | [_], items) => Ok(items),
@@ -198,7 +198,7 @@ const fn typed(
     Function::new(name, arguments, returns, Kernel::Typed(kernel), summary)
 }
 
-/// An array of the type that a call gives.
+/// Builds an array of the type `returns` from `items`.
 pub fn made(items: &[Value], returns: &DataType) -> Result<Value> {
     match returns {
         DataType::Array(element) => Array::new(*element, items).map(Value::Array),
@@ -381,7 +381,7 @@ fn holds(sorted: &[Value], wanted: &Value) -> bool {
             .is_ok()
 }
 
-/// The order of two arrays: by their first elements that differ, NULLs last, then by their shapes.
+/// Compares two arrays by their first differing elements, with NULLs last, and then by their shapes.
 pub(super) fn compared(a: &Array, b: &Array) -> Result<Ordering> {
     for (a, b) in a.items()?.iter().zip(&b.items()?) {
         let ordering = match (a.is_null(), b.is_null()) {

@@ -13,7 +13,7 @@ use crate::batch::Evaluated;
 const BITS: Argument = Argument::Is(BIT);
 const VARYING: Argument = Argument::Is(VARBIT);
 
-/// An explicit cast to a type of bit strings, which cuts the value to the length or fills it up.
+/// Casts a value explicitly to a bit string type. The value is truncated or padded to the type's length.
 pub(crate) fn cast_to(value: &Value, to: DataType) -> Result<Value> {
     let is_fixed = to.without_length() == BIT;
     let length = to.length().map(|length| length as usize);
@@ -36,7 +36,7 @@ pub(crate) fn cast_to(value: &Value, to: DataType) -> Result<Value> {
     })
 }
 
-/// The cast to `integer` or `bigint`. A string of the type's full width has a sign.
+/// Casts a bit string to `integer` or `bigint`. If the string has the full width of the type, its first bit is the sign.
 pub(crate) fn cast_to_integer(bits: Bits<'_>, to: DataType) -> Result<Value> {
     let number = || bits.iter().fold(0, |all, bit| all << 1 | u64::from(bit));
     match (to, bits.len()) {

@@ -114,7 +114,7 @@ fn position(input: &[u8], part: &[u8]) -> i32 {
     found.map_or(0, |at| at as i32 + 1)
 }
 
-/// The position of a byte or bit. 2202E beyond the last.
+/// Checks the position `n` of a byte or bit. Fails with 2202E unless it is in `0..length`.
 pub(super) fn index(n: i64, length: usize) -> Result<usize> {
     let bad = || {
         Failure::new(

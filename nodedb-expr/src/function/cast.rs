@@ -9,8 +9,8 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use crate::coercion::{is_vector, plain};
 use crate::function::{bit, vector};
 
-/// Converts a value to `to`. An explicit cast cuts text and bits to length, where an assignment fails;
-/// otherwise the two agree.
+/// Converts a value to the type `to`. An explicit cast truncates text and bit strings that are too long, whereas an
+/// assignment cast fails. Otherwise the two are the same.
 pub fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value> {
     if explicit && let DataType::Text(Some(limit)) = to {
         let Value::Text(mut text) = value.coerce(&DataType::Text(None))? else {

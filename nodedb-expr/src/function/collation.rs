@@ -6,19 +6,19 @@ use super::record::internal;
 use super::{Argument, Function, arguments};
 use crate::collation::key;
 
-/// `text COLLATE name`. It returns the text.
+/// The function behind `text COLLATE name`. It returns the text unchanged.
 pub static COLLATE: Function = internal("collate", &[Argument::Any; 2], |values, _| {
     Ok(values[0].clone())
 });
 
-/// The collation key of a text under the collation with a name.
+/// The function that computes the collation key of a text under a named collation.
 pub static KEY: Function = internal(
     "collation_key",
     &[Argument::Any; 2],
     |values, _| arguments!(values, Value::Text(text), Value::Text(name) => key(text, name).map(Value::Bytea)),
 );
 
-/// The text of a collation key.
+/// The function that recovers the original text from a collation key.
 pub static TEXT_OF_KEY: Function = internal("collated_text", &[Argument::Any], |values, _| {
     arguments!(values, Value::Bytea(key) => {
         let text = key.rsplit(|byte| *byte == 0).next().unwrap_or_default();

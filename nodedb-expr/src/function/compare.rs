@@ -22,7 +22,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, json, key
 
 use crate::batch::{Evaluated, arrow_failure};
 
-/// `l op r` for operands of one type; `rows` results.
+/// Computes `l op r` for each of `rows` rows. Both operands have the type `data_type`.
 pub fn compare(
     op: CompareOp,
     l: &Evaluated,
@@ -64,8 +64,8 @@ fn by_arrow(op: CompareOp, l: &Evaluated, r: &Evaluated, rows: usize) -> Result<
     f(left, right).map_err(arrow_failure)
 }
 
-/// Floats as Arrow compares and hashes them like SQL: -0 as 0, every NaN as the one that is above
-/// infinity. Arrays of other types come back as they are.
+/// Normalizes floats so that Arrow compares and hashes them as SQL does. -0 becomes 0, and every NaN becomes the NaN that
+/// sorts above infinity. Arrays of other types are returned unchanged.
 pub fn canonical(array: &ArrayRef) -> ArrayRef {
     match array.data_type() {
         Arrow::Float64 => Arc::new(
@@ -82,8 +82,8 @@ pub fn canonical(array: &ArrayRef) -> ArrayRef {
     }
 }
 
-/// Values whose order in Arrow is SQL's: floats as [`canonical`], intervals as their lengths in
-/// microseconds, open numerics as their keys.
+/// Converts values so that Arrow sorts them in SQL order. Floats are normalized by [`canonical`], intervals become their
+/// lengths in microseconds, and numerics without a fixed scale become their sort keys.
 pub fn sortable(array: &ArrayRef) -> ArrayRef {
     match array.data_type() {
         Arrow::Interval(IntervalUnit::MonthDayNano) => {
@@ -104,7 +104,7 @@ pub fn sortable(array: &ArrayRef) -> ArrayRef {
     }
 }
 
-/// The form in which equal values have equal bits and the order is SQL's.
+/// Converts an array to its key form, in which equal values have equal bits and sort in SQL order.
 pub fn key_form(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
     match is_compared_by_key(data_type) {
         true => keys(array, data_type),
@@ -130,7 +130,7 @@ fn keys(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
     Arc::new(keys.finish())
 }
 
-/// The type of [`sortable`] values.
+/// Returns the Arrow type that [`sortable`] produces for an array of the type `arrow`.
 pub fn sortable_type(arrow: &Arrow) -> Arrow {
     match arrow {
         Arrow::Interval(IntervalUnit::MonthDayNano) => Decimal128Type::DATA_TYPE,
@@ -139,7 +139,7 @@ pub fn sortable_type(arrow: &Arrow) -> Arrow {
     }
 }
 
-/// The same values with every NaN positive, which is a copy only if there is a NaN.
+/// Replaces every NaN in an array with the positive NaN. The array is copied only if it contains a NaN.
 pub(crate) fn with_one_nan(array: ArrayRef) -> ArrayRef {
     match array.data_type() {
         Arrow::Float64 => {
@@ -327,7 +327,7 @@ impl CompareOp {
     }
 }
 
-/// Whether [`of`] changes nothing.
+/// Whether values of the type are already in key form, so that they can be grouped and compared without a conversion.
 pub fn is_its_key(data_type: DataType) -> bool {
     let has_form = data_type == DataType::Interval || is_compared_by_key(&data_type);
     !has_form && !has_canonical(data_type)

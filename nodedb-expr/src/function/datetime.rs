@@ -29,7 +29,7 @@ fn overflow(what: &str) -> Failure {
     Failure::new(SqlState::DatetimeOverflow, format!("{what} out of range"))
 }
 
-/// A time that is later (`sign` is 1) or earlier (-1).
+/// Adds an interval to a timestamp if `sign` is 1, or subtracts it if `sign` is -1.
 pub fn add_interval(micros: i64, interval: Interval, sign: i64) -> Result<i64> {
     if !is_finite(micros) {
         return Ok(micros);
@@ -48,7 +48,8 @@ pub fn add_interval(micros: i64, interval: Interval, sign: i64) -> Result<i64> {
         .and_then(check_timestamp)
 }
 
-/// The timestamp of a day since 1970 and a time of that day; 22008 where there is none.
+/// Builds a timestamp from a number of days since 1970 and a time of day in microseconds. Fails with 22008 if it is out of
+/// range.
 pub(super) fn timestamp_at(days: i64, time: i64) -> Result<i64> {
     let micros = days.checked_mul(DAY_US).and_then(|us| us.checked_add(time));
     check_timestamp(micros.ok_or_else(|| overflow("timestamp"))?)
@@ -89,7 +90,7 @@ fn difference(a: i64, b: i64) -> Result<Value> {
     }))
 }
 
-/// The sum (`sign` is 1) or the difference (-1).
+/// Adds two intervals if `sign` is 1, or subtracts `b` from `a` if `sign` is -1.
 pub(crate) fn combine(a: Interval, b: Interval, sign: i32) -> Result<Interval> {
     let part = |x: i32, y: i32| y.checked_mul(sign).and_then(|y| x.checked_add(y));
     let micros = b
@@ -106,7 +107,8 @@ pub(crate) fn combine(a: Interval, b: Interval, sign: i32) -> Result<Interval> {
     }
 }
 
-/// Applies `scale` to each part. Fractions of months become days of thirty, those of days time.
+/// Applies `scale` to each part of an interval. A fraction of a month is carried into days, at 30 days per month, and a
+/// fraction of a day into the time.
 pub(crate) fn scaled(a: Interval, scale: impl Fn(f64) -> f64) -> Result<Interval> {
     let to_micros = |x: f64| (x * 1e6).round_ties_even() / 1e6;
     let (months, days) = (scale(a.months.into()), scale(a.days.into()));
@@ -180,7 +182,7 @@ fn extract_infinite(unit: &str, micros: i64, of: &str) -> Result<Value> {
     )
 }
 
-/// A field as `extract` returns it.
+/// Converts the value of a date or time field to the `numeric` that `extract` returns.
 pub(super) fn exact_field(field: Value) -> Result<Value> {
     match field {
         Value::Float8(infinite) => Numeric::from_f64(infinite).map(Value::Numeric),
@@ -258,7 +260,7 @@ fn extract_timestamp(unit: &str, micros: i64, of: &str) -> Result<Value> {
     }
 }
 
-/// A field of a moment in a time zone.
+/// Extracts the field `unit` from a timestamp, in the time zone `zone`.
 pub(super) fn extract_in(zone: &TimeZone, unit: &str, micros: i64) -> Result<Value> {
     let offset = i64::from(zone.offset_at(micros.div_euclid(SECOND_US)));
     match unit {
@@ -358,8 +360,9 @@ fn truncate_all(arguments: &[Evaluated], rows: usize, returns: &DataType) -> Res
     truncate_by(arguments, rows, returns, |_| Ok(truncate))
 }
 
-/// The start of a unit for many times. `arguments`: units, times, and what `cut` is made of. That is called
-/// once, unless one of the others differs from row to row.
+/// Truncates each timestamp of an array to the start of a unit. `arguments` are the units, the timestamps and an optional
+/// text, from which `cut` builds the truncating function. `cut` is called only once, unless the unit or that text varies
+/// from row to row.
 pub(super) fn truncate_by<C: Fn(&str, i64) -> Result<i64>>(
     arguments: &[Evaluated],
     rows: usize,

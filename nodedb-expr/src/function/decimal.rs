@@ -40,7 +40,8 @@ pub(super) fn multiply(operands: &[Evaluated], returns: &DataType) -> Option<Arr
     binary(operands, returns, product)
 }
 
-/// Integers or numerics as numerics of at least their scale.
+/// Casts an array of integers or numerics to a numeric type with at least the same scale. Returns `None` if this fast path
+/// does not apply.
 pub fn cast(array: &ArrayRef, from: &DataType, to: &DataType) -> Option<ArrayRef> {
     let more = digits(*to)?.1.checked_sub(digits(*from)?.1)?;
     let wide: Decimal128Array = match from {

@@ -17,21 +17,24 @@ use super::json::{json, plain};
 use super::{Argument, Function, JSONB, Kernel, Returns, TEXT, TEXT_TYPE, arguments, array, row};
 use crate::batch::{Evaluated, array_of};
 
-/// What a path leads to.
+/// The name of the function that returns the value at a path in a document.
 pub const FIELD: &str = "field";
-/// The value of a field if it is of a type, else NULL.
+/// The name of the function that reads a document's field as a given type. It returns NULL if the field has another type.
 pub const READ: &str = "field_as";
-/// The same for a field that is assigned from its own value. Fails where it is of another type.
+/// The name of the function that reads a document's field as a given type, when the field is assigned from its own value.
+/// It fails if the field has another type.
 pub const READ_OWN: &str = "field_strictly_as";
-/// The value of a field as one of a type. Fails where it is none.
+/// The name of the function that converts a document's field to a given type. It fails if the value cannot be converted.
 pub const INTO: &str = "field_into";
-/// A text as the JSON number, or the JSON number or truth, that it writes; else another value.
+/// The name of the function that parses a text as a JSON number, and returns a fallback value if it is not one. [`SCALAR`]
+/// also accepts JSON Booleans.
 pub const NUMBER: &str = "json_number";
 pub const SCALAR: &str = "json_scalar";
-/// An object with a field set, and with one removed.
+/// The name of the function that sets a field of a JSON object. [`UNSET`] removes a field.
 pub const SET: &str = "field_set";
 pub const UNSET: &str = "field_unset";
-/// An object without the fields named, and one that must not have them.
+/// The name of the function that returns a JSON object without the named fields. [`CHECKED`] instead requires that the
+/// object does not have them.
 pub const REST: &str = "document_rest";
 pub const CHECKED: &str = "document_checked";
 
@@ -366,7 +369,8 @@ fn checked(values: &[Value]) -> Result<Value> {
     }
 }
 
-/// The fields of a document with the kinds of their values, as `path: kind`; of arrays, those of their elements.
+/// Lists the fields of a document, each with its path and the kind of its value. For an array, it lists the kinds of the
+/// elements.
 pub(super) fn fields(values: &[Value]) -> Result<Vec<(String, &'static str)>> {
     arguments!(values, Value::Jsonb(document) => {
         let mut found = Vec::new();

@@ -9,14 +9,15 @@ use super::{
     Argument, Function, INT4, JSONB, TEXT, TEXT_TYPE, TEXTS, arguments, equality_key, row,
 };
 
-/// The `jsonb` of a document that is no deeper than an argument. Use `jsonb_from_written` for one that may be deeper.
+/// Converts a JSON document to a `jsonb` value. The document must not be nested deeper than a function's argument;
+/// otherwise use `jsonb_from_written`.
 pub(super) fn json(j: &Json) -> Value {
     let mut out = String::new();
     j.write(&mut out);
     Value::Jsonb(out)
 }
 
-/// As `->>` gives it: strings bare, null as NULL.
+/// Converts a JSON value to text as `->>` does: a string loses its quotes, and JSON `null` becomes NULL.
 pub(super) fn plain(j: &Json) -> Value {
     match j {
         Json::Null => Value::Null,
@@ -78,7 +79,7 @@ fn extract(values: &[Value], shown: fn(&Json) -> Value) -> Result<Value> {
     Ok(found.map_or(Value::Null, shown))
 }
 
-/// The steps of a path, an array of text.
+/// Returns the steps of a JSON path that is given as a text array. A NULL element becomes `None`.
 pub(super) fn path_steps(path: &Array) -> Result<Vec<Option<String>>> {
     let steps = path.items()?.into_iter();
     Ok(steps
@@ -214,7 +215,7 @@ fn to_jsonb(values: &[Value]) -> Result<Value> {
     nodedb_types::json::canonical(&out).map(Value::Jsonb)
 }
 
-/// A value that is not NULL as the key of a member: its text in JSON.
+/// Converts a non-NULL value to the key of a JSON object, using the value's text in JSON.
 pub fn key_of(value: &Value, write: fn(&Value, &mut String)) -> Result<String> {
     if let Value::Text(key) = value {
         return Ok(key.clone());

@@ -245,7 +245,7 @@ fn pretty(j: &Json, depth: usize, out: &mut String) {
     }
 }
 
-/// A text that equal documents share: the canonical one without trailing zeros of numbers.
+/// Returns a text that is the same for all equal JSON documents: the canonical text without the trailing zeros of numbers.
 pub(crate) fn equality_key(canonical: &str) -> String {
     let bytes = canonical.as_bytes();
     let mut key = String::with_capacity(bytes.len());

@@ -10,7 +10,8 @@ use super::record::internal;
 use super::{Argument, Function, wrong_arguments};
 use crate::size::check_size;
 
-/// Takes the document, the new part, and the subscripts as integers or texts.
+/// The function that replaces a part of a `jsonb` value. Its arguments are the document, the new part, and the subscripts
+/// as integers or texts.
 pub static WITH_JSON_PART: Function = internal("jsonb_with_part", &[Argument::Any], |values, _| {
     let [document, part, subscripts @ ..] = values else {
         return Err(wrong_arguments(values));

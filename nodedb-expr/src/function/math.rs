@@ -15,7 +15,7 @@ fn no_power(message: &str) -> Failure {
     Failure::new(SqlState::InvalidPowerArgument, message)
 }
 
-/// A float result that is finite when its operands are.
+/// Returns a float result that was computed from finite operands. Fails with 22003 if it has overflowed to infinity.
 pub(super) fn finite(value: f64) -> Result<Value> {
     if value.is_infinite() {
         return Err(Failure::new(
@@ -67,7 +67,7 @@ fn scale(n: &Numeric) -> Result<Value> {
     Ok(n.is_finite().then(|| n.scale()).into())
 }
 
-/// 2201F for a power that is no real number.
+/// Fails with 2201F if the power is not a real number.
 pub(super) fn check_power(base: f64, exponent: f64, is_whole: bool) -> Result<()> {
     if base == 0.0 && exponent < 0.0 {
         return Err(no_power("zero raised to a negative power is undefined"));
@@ -103,7 +103,7 @@ fn exponential(x: f64) -> Result<Value> {
     }
 }
 
-/// 2201E for a number that has no logarithm.
+/// Fails with 2201E if `x` is zero or negative, and so has no logarithm.
 pub(super) fn check_logarithm(x: f64) -> Result<()> {
     if x == 0.0 {
         return Err(Failure::new(

@@ -89,23 +89,23 @@ use crate::catalog::{AdvisoryLocks, Notifications, Sequences, Sessions};
 use crate::volatility::Volatility;
 use json_edit::equality_key;
 
-/// What an argument must be.
+/// The type that a function requires of an argument.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Argument {
-    /// Of this type, or implicitly cast to it.
+    /// The argument has this type, or is implicitly cast to it.
     Is(DataType),
-    /// Of any type.
+    /// The argument may have any type.
     Any,
-    /// All such arguments share their common type.
+    /// All `Same` arguments of a call are cast to their common type.
     Same,
-    /// An array, whose elements have the common type of all elements of the call.
+    /// An array. All `Array` and `Element` arguments of a call share one common element type.
     Array,
-    /// An element: see [`Argument::Array`].
+    /// A value of the call's common element type; see [`Argument::Array`].
     Element,
     /// A range. All ranges, multiranges and bounds of a call have one subtype.
     Range,
     Multirange,
-    /// A value of the subtype: see [`Argument::Range`].
+    /// A value of the subtype of the call's ranges; see [`Argument::Range`].
     Bound,
 }
 
@@ -113,7 +113,7 @@ pub enum Argument {
 #[derive(Clone, Copy)]
 pub enum Returns {
     Is(DataType),
-    /// That of the [`Argument::Same`] arguments.
+    /// The result has the common type of the [`Argument::Same`] arguments.
     Same,
     /// Computed from the argument types.
     Of(fn(&[DataType]) -> DataType),
@@ -125,25 +125,25 @@ type ArrayKernel = fn(&[Evaluated], usize, &DataType) -> Result<ArrayRef>;
 /// also reports all failures.
 type FastPath = fn(&[Evaluated], &DataType) -> Option<ArrayRef>;
 
-/// How it is computed.
+/// The implementation of a function. The variants differ in what they receive.
 #[derive(Clone, Copy)]
 pub enum Kernel {
     Row(fn(&[Value]) -> Result<Value>),
-    /// Told the type of its result.
+    /// Computes one row, and also receives the result type.
     Typed(fn(&[Value], &DataType) -> Result<Value>),
     Array(ArrayKernel),
     Stable(fn(&[Value], &Environment) -> Result<Value>),
-    /// From a number that is different for every row.
+    /// Computes a volatile value from a number that is different for every row.
     Volatile(fn(u64) -> Value),
     /// Called anew for each row, without an effect: it reads the clock or draws random bytes.
     PerRow(fn(&[Value], &dyn Sessions) -> Result<Value>),
     /// Acts on other sessions.
     Session(fn(&[Value], RoleId, &dyn Sessions) -> Result<Value>),
-    /// Acts on sequences: rows one by one, and calls of a row from left to right.
+    /// Acts on sequences. Rows are evaluated one by one, and the calls within a row from left to right.
     Sequence(fn(&[Value], &dyn Sequences) -> Result<Value>),
-    /// Acts on the session's advisory locks, in the same order.
+    /// Acts on the session's advisory locks. Rows are evaluated one by one, and the calls within a row from left to right.
     Lock(fn(&[Value], &dyn AdvisoryLocks) -> Result<Value>),
-    /// Queues a notification, in the same order.
+    /// Queues a notification. Rows are evaluated one by one, and the calls within a row from left to right.
     Notify(fn(&[Value], &dyn Notifications) -> Result<Value>),
     /// Reads the catalog.
     Access(fn(&[Value], &dyn CatalogLookup) -> Result<Value>),
@@ -157,7 +157,7 @@ pub struct Function {
     pub variadic: bool,
     pub returns: Returns,
     pub volatility: Volatility,
-    /// NULL when an argument is NULL.
+    /// Whether the result is NULL whenever an argument is NULL.
     pub strict: bool,
     pub summary: &'static str,
     pub kernel: Kernel,
@@ -204,13 +204,13 @@ impl Function {
         self
     }
 
-    /// Sees NULL arguments.
+    /// Makes the function non-strict, so that its kernel is also called with NULL arguments.
     pub const fn sees_null(mut self) -> Function {
         self.strict = false;
         self
     }
 
-    /// Acts on sequences, advisory locks or notifications.
+    /// Whether the function acts on sequences, advisory locks or notifications.
     pub fn is_of_sequences(&self) -> bool {
         matches!(self.kernel, Kernel::Sequence(_)) || self.takes_locks() || self.notifies()
     }
@@ -232,7 +232,7 @@ impl Function {
         matches!(self.kernel, Kernel::Notify(_))
     }
 
-    /// Named by a symbol.
+    /// Whether this is an operator, whose name is a symbol.
     pub fn is_operator(&self) -> bool {
         !self
             .name
@@ -403,12 +403,12 @@ pub fn overloads(name: &str) -> &'static [&'static Function] {
     BY_NAME.get(name).map_or(&[], |v| v.as_slice())
 }
 
-/// Names of functions, for hints.
+/// Iterates over the names of all built-in functions, for the hints in error messages.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     BY_NAME.keys().copied()
 }
 
-/// The whole table, for the reference documentation.
+/// Iterates over all built-in functions and operators, for the reference documentation.
 pub fn reference() -> impl Iterator<Item = &'static Function> {
     TABLES
         .iter()

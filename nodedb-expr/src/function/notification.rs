@@ -7,7 +7,8 @@ use super::{Function, Kernel, Returns, TEXT, array, stable};
 use crate::catalog::Notifications;
 use crate::catalog::environment::Environment;
 
-/// The channels as an array. `pg_listening_channels()` returns its elements.
+/// The name of the function that returns the session's `LISTEN` channels as an array. `pg_listening_channels()` returns the
+/// elements of that array.
 pub const CHANNELS: &str = "ndb_listening_channels";
 
 /// NULL counts as the empty string.

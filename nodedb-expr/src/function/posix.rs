@@ -85,7 +85,8 @@ pub(super) struct Pattern {
 }
 
 impl Pattern {
-    /// 2201B for an invalid pattern, 0A000 for one that is not supported, 54000 for one that is too big.
+    /// Compiles a regular expression. Fails with 2201B if it is invalid, 0A000 if it is not supported, and 54000 if it is
+    /// too big.
     pub(super) fn new(source: &str, options: Options) -> Result<Pattern> {
         let tree = syntax::parse(source, options)?;
         let size = Size::of(&tree.root);
@@ -109,7 +110,7 @@ impl Pattern {
         Ok(pattern)
     }
 
-    /// About how much memory it takes, bytes.
+    /// The approximate memory of the compiled pattern, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let classes = self.size.choices.min(COMPILED_MAX.choices);
         self.size
@@ -178,7 +179,7 @@ enum Starts<'a> {
     Tried(Option<Groups>),
 }
 
-/// Matches that do not overlap, from left to right. An empty one may follow another directly.
+/// The non-overlapping matches of a pattern, from left to right. An empty match may directly follow another match.
 pub(super) struct Matches<'a> {
     starts: Starts<'a>,
     matcher: Matcher<'a>,

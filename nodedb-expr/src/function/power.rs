@@ -125,7 +125,7 @@ fn sign(n: &Numeric) -> f64 {
     }
 }
 
-/// The root of a number that is finite and not negative, rounded to `scale` digits behind the point.
+/// Returns the square root of a finite, non-negative number, rounded to `scale` digits after the point.
 pub fn square_root(n: &Numeric, scale: i32) -> Result<Numeric> {
     // √(u / 10^s) · 10^scale = √(u · 10^(2·scale - s)), with one digit more to round by.
     let square = product(&n.to_big(), &ten_to(2 * (scale + 1))) / ten_to(n.scale());

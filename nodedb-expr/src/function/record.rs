@@ -20,7 +20,7 @@ use super::{
 
 const ANY_ROW: Argument = Argument::Is(RECORD);
 
-/// A function that only the binder calls, and whose result type it tells.
+/// Defines an internal function. Only the binder creates calls of it, and the binder supplies the result type.
 pub const fn internal(
     name: &'static str,
     arguments: &'static [Argument],
@@ -29,7 +29,7 @@ pub const fn internal(
     Function::new(name, arguments, Returns::Same, Kernel::Typed(kernel), "")
 }
 
-/// `ROW(…)` and whole rows.
+/// The row constructor, used for `ROW(…)` and for whole-row references.
 pub static ROW: Function = internal("ROW", &[Argument::Any], |values, returns| {
     let DataType::Record(of) = returns else {
         return Err(wrong_arguments(values));
@@ -39,16 +39,18 @@ pub static ROW: Function = internal("ROW", &[Argument::Any], |values, returns| {
 .variadic()
 .sees_null();
 
-/// The field at a position that counts from 0.
+/// The function that returns a field of a row by its position, counted from 0.
 pub static FIELD_AT: Function = internal(
     "row_field",
     &[ANY_ROW, INT4],
     |values, _| arguments!(values, Value::Record(row), Value::Int4(at) => row.get(*at as usize)),
 );
 
-/// Its first argument with the second in the place of a part. The others are the path to it. A step is the position of
-/// a field from 0, the subscripts of an element as `integer[]`, or the bounds of a slice as `bigint[]`, with
-/// [`OPEN_BOUND`] for one that is left out.
+/// The function that replaces a part of its first argument with its second argument. The remaining arguments are the path
+/// to that part.
+///
+/// Each step is a field position counted from 0, the subscripts of an element as `integer[]`, or the bounds of a slice as
+/// `bigint[]`. [`OPEN_BOUND`] stands for an omitted bound.
 pub static WITH_PART: Function =
     internal("with_part", &[Argument::Any], |values, of| match values {
         [whole, part, path @ ..] => with_part(whole.clone(), *of, path, part),
@@ -69,7 +71,7 @@ pub static FIELDS_ARE_NULL: Function =
     })
     .sees_null();
 
-/// The cast to text in a session's style.
+/// The function that casts a value to text, using a session's time zone and text formats.
 pub static TEXT_IN_STYLE: Function =
     internal("session_row_text", &[Argument::Any, TEXT], |values, _| {
         arguments!(values, value, Value::Text(style) => {
@@ -79,15 +81,16 @@ pub static TEXT_IN_STYLE: Function =
         })
     });
 
-/// The opposite cast.
+/// The function that parses a value from text, using a session's time zone and text formats. It is the inverse of
+/// [`TEXT_IN_STYLE`].
 pub static READ_IN_STYLE: Function = internal("session_row", &[TEXT, TEXT], |values, returns| {
     arguments!(values, Value::Text(written), Value::Text(style) => {
         text::parse_in(written, returns, &named_style(style)?)
     })
 });
 
-/// A value in which each part whose text depends on a session's style is replaced by that text. The last argument
-/// selects the text that JSON has.
+/// The function that converts to text those parts of a value whose output depends on a session's time zone and text
+/// formats. If its last argument is true, it uses the text forms of JSON.
 pub static SHOWN_IN_STYLE: Function = internal(
     "session_fields",
     &[Argument::Any, TEXT, BOOL],
@@ -131,7 +134,7 @@ fn to_native(row: &Record) -> Result<Value> {
     Ok(Value::Bytea(wire::encode_row(names.zip(&values))))
 }
 
-/// See [`WITH_PART`].
+/// The marker for an omitted bound of an array slice; see [`WITH_PART`].
 pub const OPEN_BOUND: i64 = i64::MIN;
 
 fn with_part(whole: Value, of: DataType, path: &[Value], part: &Value) -> Result<Value> {
@@ -172,12 +175,13 @@ fn to_json(row: &Record, is_pretty: bool) -> Result<Value> {
     text::parse(&object, &JSON)
 }
 
-/// The style that the binder has named.
+/// Returns the session style for a name that the binder has passed as an argument.
 pub(super) fn named_style(name: &str) -> Result<Style> {
     Style::named(name).ok_or_else(|| Failure::internal(format!("unknown style {name}")))
 }
 
-/// The type of what [`SHOWN_IN_STYLE`] makes of a value. In JSON, floats stay numbers, and dates keep their ISO form.
+/// Returns the result type of [`SHOWN_IN_STYLE`] for a value of the type `of`. In JSON, floats stay numbers, and dates keep
+/// their ISO form.
 pub fn type_in_style(of: DataType, style: &Style, is_json: bool) -> DataType {
     let stays = matches!(
         of.element_or_self().unrounded(),
@@ -228,8 +232,8 @@ fn in_style(value: Value, style: &Style, is_json: bool) -> Result<Value> {
     }
 }
 
-/// The order of two rows: by their first fields that differ, NULLs last. Fails with 42804 for rows whose fields have
-/// other types.
+/// Compares two rows by their first differing fields, with NULLs last. Fails with 42804 if corresponding fields have
+/// different types.
 pub(super) fn compared(a: &Record, b: &Record) -> Result<Ordering> {
     let (left, right) = (a.fields(), b.fields());
     let mismatch = |message| Err(Failure::new(SqlState::DatatypeMismatch, message));

@@ -251,8 +251,8 @@ fn instr(values: &[Value]) -> Result<Value> {
     })
 }
 
-/// `regexp_split_to_table(text, pattern [, flags])`. A match of nothing splits between characters,
-/// but not before the first or behind the last.
+/// `regexp_split_to_table(text, pattern [, flags])`. An empty match splits between characters, but not before the first or
+/// after the last.
 pub(super) fn split(values: &[Value]) -> Result<Vec<Value>> {
     let [Value::Text(text), Value::Text(pattern), rest @ ..] = values else {
         return Err(super::wrong_arguments(values));
@@ -296,7 +296,7 @@ fn match_of(values: &[Value]) -> Result<Value> {
     found.map_or(Ok(Value::Null), |groups| captured(text, groups))
 }
 
-/// `regexp_matches(text, pattern [, flags])`: the first match, or each with `g`.
+/// `regexp_matches(text, pattern [, flags])`. Returns the first match, or all matches with the flag `g`.
 pub(super) fn matches_of(values: &[Value]) -> Result<Vec<Value>> {
     let [Value::Text(text), Value::Text(pattern), rest @ ..] = values else {
         return Err(super::wrong_arguments(values));

@@ -20,7 +20,7 @@ pub const NAME: &str = "registered_name";
 pub(super) const OIDS_TYPE: DataType = DataType::Array(nodedb_types::value::Element::Int8);
 pub(super) const OIDS: super::Argument = super::Argument::Is(OIDS_TYPE);
 
-/// A name in the spelling in which the binder lists it.
+/// Normalizes the name of an object to the spelling under which the binder lists it.
 pub fn canonical(registry: Registry, text: &str) -> Result<String> {
     let invalid = || Failure::new(SqlState::InvalidName, "invalid name syntax");
     Ok(match registry {
@@ -150,7 +150,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     ),
 ];
 
-/// [`nodedb_types::partition::key`]. The modulus is followed by any number of values.
+/// The function that computes the key by which a row is assigned to a partition ([`nodedb_types::partition::key`]). Its
+/// arguments are the modulus and any number of values.
 pub static PARTITION_KEY: Function = row(
     "partition_key",
     &[INT8],

@@ -15,14 +15,15 @@ use crate::coercion::{casts_implicitly, category, common_type, digits, is_prefer
 use crate::extension::Package;
 use crate::routine::{Declared, Parameter, Routine};
 
-/// An overload and what its arguments are to be cast to.
+/// The overload chosen for a call, with the types that its arguments must be cast to.
 pub struct Resolved {
     pub function: &'static Function,
     pub arguments: Vec<DataType>,
     pub returns: DataType,
 }
 
-/// `types`: of the arguments, `None` for literals and parameters of unknown type.
+/// Chooses the overload of a function or operator for a call. `types` are the argument types, with `None` for literals and
+/// parameters of unknown type.
 pub fn resolve(name: &str, types: &[Option<DataType>]) -> Result<Resolved> {
     let all = overloads(name);
     if all.is_empty() {
@@ -315,7 +316,7 @@ fn signature(name: &str, types: &[Option<DataType>]) -> String {
     }
 }
 
-/// 42883, in PostgreSQL's words, with a name that may have been meant.
+/// Returns the error 42883 for an unknown function or operator, worded as in PostgreSQL. It may suggest a similar name.
 pub fn undefined(name: &str, types: &[Option<DataType>]) -> Failure {
     let what = if name.starts_with(|c: char| c.is_alphabetic() || c == '_') {
         "function"
@@ -346,7 +347,7 @@ pub fn undefined(name: &str, types: &[Option<DataType>]) -> Failure {
     }
 }
 
-/// 42725, in PostgreSQL's words.
+/// Returns the error 42725 for an ambiguous call of a function or operator, worded as in PostgreSQL.
 pub(crate) fn ambiguous(name: &str, types: &[Option<DataType>]) -> Failure {
     let is_function = name.starts_with(|c: char| c.is_alphabetic() || c == '_');
     let shown = signature(name, types);

@@ -18,14 +18,14 @@ use super::set::SetFunction;
 use super::{Argument, Function, INT8, TEXT_TYPE, array, compare, row, wrong_arguments};
 use crate::batch::Evaluated;
 
-/// A ranking: the keys of its rows as bytes, best first.
+/// The type of a ranking: an array of row keys as bytes, best first.
 pub const KEYS: DataType = DataType::Array(Element::Bytea);
 pub const WEIGHTS: DataType = DataType::Array(Element::Float8);
 
 /// The constant of the paper.
 const K_DEFAULT: f64 = 60.0;
 
-/// `(key, k, weights, ranking…)`.
+/// The function that computes a row's score in reciprocal rank fusion. Its arguments are `(key, k, weights, ranking…)`.
 pub static FUSED_SCORE: Function = array(
     "rrf",
     &[Argument::Any],
@@ -36,6 +36,7 @@ pub static FUSED_SCORE: Function = array(
 .variadic()
 .sees_null();
 
+/// The function that returns the keys of the best `count` rows in reciprocal rank fusion, including ties. Its arguments are
 /// `(count, k, weights, ranking…)`. A count of NULL takes all rows.
 pub static FUSED_KEYS: Function = row(
     "rrf_keys",
@@ -47,7 +48,8 @@ pub static FUSED_KEYS: Function = row(
 .variadic()
 .sees_null();
 
-/// `(limit, offset, least)`.
+/// The function that returns the position of the last row that a limit admits, but at least `least`. Its arguments are
+/// `(limit, offset, least)`. It returns NULL if there is no limit.
 pub static PAGE_END: Function = row(
     "page_end",
     &[INT8, INT8, INT8],
@@ -57,7 +59,8 @@ pub static PAGE_END: Function = row(
 )
 .sees_null();
 
-/// The executor replaces a call whose subquery has failed by the message.
+/// The function that returns the error message of an uncorrelated subquery, or NULL if the subquery succeeds. If the
+/// subquery fails, the executor replaces the call with the message.
 pub static ERROR_OF: Function = row(
     "error_of",
     &[Argument::Any],

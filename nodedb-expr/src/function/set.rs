@@ -14,12 +14,12 @@ use nodedb_types::datatype::table::json::JSON;
 use nodedb_types::json::Json;
 use nodedb_types::value::Element;
 
-/// A function of several values.
+/// A built-in set-returning function.
 pub struct SetFunction {
     pub name: &'static str,
     pub arguments: &'static [DataType],
     pub returns: DataType,
-    /// A NULL argument gives no rows, and the kernel is not called.
+    /// Whether a NULL argument gives no rows, without a call of the kernel.
     pub is_strict: bool,
     pub kernel: fn(&[Value]) -> Result<Vec<Value>>,
 }
@@ -32,7 +32,7 @@ impl fmt::Debug for SetFunction {
 
 pub const LISTENING_CHANNELS: &str = "pg_listening_channels";
 pub const ANCESTORS: &str = "pg_partition_ancestors";
-/// In `information_schema`: the elements of an array with their positions.
+/// The name of the `information_schema` function that returns the elements of an array with their positions.
 pub const EXPAND_ARRAY: &str = "_pg_expandarray";
 pub const EXPAND_POSITION: &str = "_pg_expandarray.n";
 
@@ -181,8 +181,8 @@ const DUMP_SHAPE: &str = "st_dump.geom";
 
 pub type Columns = &'static [(&'static str, &'static str)];
 
-/// A function that gives rows of several columns: the name of each column, and the function of one
-/// value that gives it. They give equally many values.
+/// Looks up a set-returning function with several columns. Returns the name of each column and the single-column function
+/// that produces it. All of these functions return the same number of values.
 pub fn record(name: &str) -> Option<Columns> {
     match name {
         "jsonb_each" => Some(&[("key", EACH_KEY), ("value", EACH_VALUE)]),
@@ -227,12 +227,13 @@ pub(super) const fn set(
     }
 }
 
-/// Names and argument types of all of them. The columns of one function have its name before a dot.
+/// Iterates over the names and argument types of all set-returning functions. An entry for one column of a function has
+/// that function's name before a dot.
 pub fn set_functions() -> impl Iterator<Item = (&'static str, &'static [DataType])> {
     all().map(|f| (f.name, f.arguments))
 }
 
-/// Whether a name is one of a function that gives rows.
+/// Whether `name` is a built-in set-returning function.
 pub fn is_set_function(name: &str) -> bool {
     name == "generate_series" || all().any(|f| f.name == name)
 }

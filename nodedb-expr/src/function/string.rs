@@ -19,7 +19,7 @@ pub(super) fn shown(value: &Value) -> String {
     out
 }
 
-/// The text of a value as a cast to text gives it, and not its output form: a bool is a word.
+/// Returns a value as a cast to text would. This differs from its output form: a bool becomes `true` or `false`.
 pub(super) fn as_text(value: &Value) -> String {
     match value {
         Value::Text(s) => s.clone(),
@@ -34,7 +34,7 @@ fn substring(s: &str, from: i32, count: Option<i32>) -> Result<Value> {
     text(s.chars().skip(skipped).take(taken).collect::<String>())
 }
 
-/// How many are left out and how many taken by `substring`.
+/// Converts the start and count arguments of `substring` into the number of characters to skip and the number to take.
 pub(super) fn span(from: i32, count: Option<i32>) -> Result<(usize, usize)> {
     let start = i64::from(from);
     let end = match count {

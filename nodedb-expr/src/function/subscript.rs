@@ -48,7 +48,8 @@ pub(super) fn element(array: &Array, subscripts: &[i32]) -> Result<Value> {
     }
 }
 
-/// The elements between a lower and an upper bound for each of the first dimensions, with subscripts from 1.
+/// Returns a slice of an array. `bounds` has a lower and an upper bound for each leading dimension. The subscripts of the
+/// result start at 1.
 pub(super) fn slice(array: &Array, bounds: &[[i32; 2]]) -> Result<Value> {
     let mut part = array.dimensions();
     for (own, [lower, upper]) in part.iter_mut().zip(bounds) {
@@ -93,9 +94,10 @@ fn grown(whole: &Value, part: &[Dimension]) -> Result<(Vec<Dimension>, Vec<Value
     Ok((new, items))
 }
 
-/// An array, which may be NULL, in which one element is what `new` makes of the old one.
+/// Returns a copy of the array `whole`, which may be NULL, with one element replaced. `new` computes the new element from
+/// the old one.
 ///
-/// Fails with 2202E for subscripts that do not fit the array, and with 54000 if it gets too large.
+/// Fails with 2202E for subscripts that do not fit the array, and with 54000 if the array gets too large.
 pub fn with_element(
     whole: &Value,
     of: Element,
@@ -109,7 +111,8 @@ pub fn with_element(
     Array::shaped(of, &all, &items).map(Value::Array)
 }
 
-/// The same for a slice, which gets the first elements of `source`. A bound that is `None` is that of the array.
+/// Returns a copy of the array `whole` with a slice replaced by the first elements of `source`. A bound that is `None`
+/// defaults to the array's own bound.
 pub fn with_slice(
     whole: &Value,
     of: Element,

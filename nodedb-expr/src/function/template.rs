@@ -92,8 +92,9 @@ fn is_separator(c: char) -> bool {
     c.is_ascii_whitespace() || c.is_ascii_punctuation()
 }
 
-/// Gives `push` each character of the quoted text that a template begins with, or else its first character.
-/// Returns the rest. A backslash escapes any character within quotes, and a quote outside them.
+/// Consumes literal text at the start of a template: a whole quoted string, or else one character. Calls `push` for each
+/// character, and returns the rest of the template. A backslash escapes any character inside quotes, and a quote outside
+/// them.
 pub(super) fn literal<'t>(template: &'t str, mut push: impl FnMut(&'t str)) -> &'t str {
     let mut take = |text: &'t str| {
         let (first, rest) = text.split_at(text.chars().next().map_or(0, char::len_utf8));
@@ -444,7 +445,7 @@ fn print(template: &str, moment: &Moment) -> Result<Value> {
     Ok(Value::Text(out))
 }
 
-/// A moment as a template has it in a time zone.
+/// Formats a `timestamptz` with a `to_char` template, in the given time zone.
 pub(super) fn print_in(zone: &TimeZone, moment: i64, template: &str) -> Result<Value> {
     if !is_finite(moment) {
         return Ok(Value::Null);

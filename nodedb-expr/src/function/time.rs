@@ -97,7 +97,7 @@ fn on_day(values: &[Value]) -> Result<Value> {
     })
 }
 
-/// The same time with the offset that a zone has at `now_us`.
+/// Converts a `timetz` to the UTC offset that `zone` has at `now_us`.
 fn at_zone(time: &Value, zone: &TimeZone, now_us: i64) -> Result<Value> {
     let (micros, old) = timetz::parts(time)?;
     let new = zone.offset_at(now_us.div_euclid(1_000_000));

@@ -81,7 +81,7 @@ impl Width {
         }
     }
 
-    /// The start of the bucket of a local time.
+    /// Returns the start of the bucket that contains the local time `at`.
     pub(crate) fn start(self, at: i64, origin: Option<i64>) -> Result<i64> {
         if !is_finite(at) {
             return Ok(at);
@@ -104,8 +104,9 @@ impl Width {
         check_timestamp(start.ok_or_else(overflow)?)
     }
 
-    /// The start of the bucket of a moment in the local time of a zone. It is never after the moment: where the
-    /// clocks show the start twice, the first time counts if the second one is later.
+    /// Returns the start of the bucket that contains the instant `at`, with buckets in the local time of `zone`. The result
+    /// is never after `at`: if a clock change makes the start occur twice and the second occurrence is after `at`, the
+    /// first is used.
     pub(crate) fn start_in(self, zone: &TimeZone, at: i64, origin: Option<i64>) -> Result<i64> {
         let origin = origin.map(|origin| zone.local(origin)).transpose()?;
         let local = zone.local(at)?;
@@ -335,7 +336,8 @@ fn filled(values: &[Value]) -> Result<Vec<Value>> {
     Ok(buckets)
 }
 
-/// What `time_bucket_gapfill` calls for each row. Its types are those of the call.
+/// The set-returning function that `time_bucket_gapfill` calls for each row to add the missing buckets. It takes its types
+/// from the call.
 pub static FILLED: SetFunction = SetFunction {
     is_strict: true,
     name: "time_bucket_gapfill",

@@ -18,7 +18,7 @@ use crate::batch::Evaluated;
 const HALF: Argument = Argument::Is(HALFVEC);
 const SPARSE: Argument = Argument::Is(SPARSEVEC);
 
-/// The cast of an array of numbers to one of the three types.
+/// Casts an array of numbers to `vector`, `halfvec` or `sparsevec`.
 pub(crate) fn cast_from_array(array: &value::Array, to: &DataType) -> Result<Value> {
     let element = |item: Value| match item {
         Value::Null => Err(Failure::new(
@@ -87,7 +87,7 @@ fn distances(
     Ok(Arc::new(results.finish()))
 }
 
-/// Distances between values of a type that is stored as bytes.
+/// Computes `distance` for each row, for a vector type whose values are stored as bytes.
 pub(super) fn stored_distances(
     arguments: &[Evaluated],
     rows: usize,

@@ -21,8 +21,8 @@ const TZ: DataType = DataType::TimestampTz;
 const MOMENTS_TYPE: DataType = DataType::Array(Element::TimestampTz);
 const MOMENTS: Argument = Argument::Is(MOMENTS_TYPE);
 
-/// The function that does in the session's zone what `function` does in UTC. It takes the same
-/// arguments, a moment before an interval, and then the zone's name.
+/// Returns the name of the variant of `function` that works in the session's time zone instead of UTC, if there is one. The
+/// variant takes the same arguments (a timestamp before an interval), followed by the zone's name.
 pub fn counterpart(function: &Function) -> Option<&'static str> {
     if !function.arguments.contains(&TIMESTAMPTZ) {
         return None;
@@ -39,7 +39,7 @@ pub fn counterpart(function: &Function) -> Option<&'static str> {
     })
 }
 
-/// The zone that the binder has named.
+/// Looks up the session's time zone by the name that the binder passed as an argument.
 pub(super) fn session(name: &str) -> Result<TimeZone> {
     TimeZone::named(name).ok_or_else(|| {
         let message = format!("time zone \"{name}\" not recognized");
@@ -47,7 +47,7 @@ pub(super) fn session(name: &str) -> Result<TimeZone> {
     })
 }
 
-/// An interval that stands for a zone is an offset east of UTC.
+/// Converts an interval that is given as a time zone into a fixed offset east of UTC.
 pub(super) fn offset(interval: Interval) -> Result<TimeZone> {
     if interval.months != 0 || interval.days != 0 {
         let mut shown = String::new();
@@ -69,8 +69,9 @@ pub(super) fn offset(interval: Interval) -> Result<TimeZone> {
         })
 }
 
-/// Months and days are those of the local calendar, so a day may have 23 hours. As in PostgreSQL the
-/// result of each step is a moment, which may be another local time than the step has computed.
+/// Adds an interval to a `timestamptz` in `zone`, or subtracts it if `sign` is -1. Months and days follow the local
+/// calendar, so a day may have 23 hours. As in PostgreSQL, each step is converted back to an instant, which may shift the
+/// local time that the step computed.
 pub fn add_in(zone: &TimeZone, moment: i64, interval: Interval, sign: i64) -> Result<i64> {
     let none = Interval {
         months: 0,
@@ -281,7 +282,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     ),
 ];
 
-/// What a function of any types is given for a moment, by what it gives back.
+/// For a function that accepts any type and returns text or JSON, returns the name of the function that first renders its
+/// `timestamptz` arguments in the session's zone. `None` for other functions.
 pub fn shown_for(function: &Function) -> Option<&'static str> {
     use super::Returns::Is;
     let is_any = |a: &Argument| matches!(a, Argument::Any | Argument::Array);

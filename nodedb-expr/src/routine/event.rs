@@ -117,7 +117,7 @@ pub fn is_listing(name: &str) -> bool {
 }
 
 impl Routine {
-    /// Whether its rows arrive in pieces, see [`super::Routines::open`].
+    /// Whether the routine streams its rows in pieces. See [`super::Routines::open`].
     pub fn is_streaming(&self) -> bool {
         matches!(
             self.language,

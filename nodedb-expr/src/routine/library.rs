@@ -157,7 +157,7 @@ static ROUTINES: LazyLock<Vec<Arc<Routine>>> = LazyLock::new(|| {
     (FIRST_ID..).zip(all).map(routine).collect()
 });
 
-/// All of them.
+/// Returns all built-in functions that are written in PL/pgSQL.
 pub fn library() -> impl Iterator<Item = &'static Arc<Routine>> {
     ROUTINES.iter()
 }

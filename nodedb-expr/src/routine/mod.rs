@@ -40,9 +40,9 @@ pub struct Routine {
     pub language: Language,
     pub source: String,
     pub form: Form,
-    /// In their order, followed by the columns of `RETURNS TABLE`.
+    /// The parameters in declared order, followed by the columns of `RETURNS TABLE`.
     pub parameters: Vec<Parameter>,
-    /// With output parameters: the type of the only one, or `record`.
+    /// The return type. If the routine has one output parameter, this is its type. With several it is `record`.
     pub returns: Declared,
     pub returns_set: bool,
     pub attributes: Attributes,
@@ -69,14 +69,15 @@ impl Language {
         }
     }
 
-    /// One in which users can write routines.
+    /// Looks up a language by name. Only the languages in which users can write routines are found.
     pub fn named(name: &str) -> Option<Language> {
         let mut all = [Language::Sql, Language::PlPgSql].into_iter();
         all.find(|language| language.name() == name)
     }
 }
 
-/// How a body was written. One that is not quoted is stored with resolved names, and `RETURN` as `SELECT`.
+/// The syntax in which a routine's body was written. An unquoted body is stored with resolved names, and with `RETURN`
+/// turned into `SELECT`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Form {
     Quoted,
@@ -89,7 +90,7 @@ pub struct Parameter {
     pub name: Option<String>,
     pub mode: Mode,
     pub declared: Declared,
-    /// An expression with resolved names.
+    /// The parameter's default, as an SQL expression with resolved names.
     pub default: Option<String>,
 }
 
@@ -98,7 +99,7 @@ pub struct Parameter {
 pub enum Declared {
     /// A built-in type.
     Is(DataType),
-    /// A type of the catalog, or the rows of a table. It can be altered, so it is looked up for each call site.
+    /// A user-defined type, or the row type of a table. It can be altered, so it is looked up for each call site.
     Named {
         name: RelationName,
         is_array: bool,
@@ -112,10 +113,11 @@ impl Declared {
     }
 }
 
-/// A type that follows from the arguments of a call.
+/// A polymorphic type such as `anyelement`, which is resolved from the arguments of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Polymorphic {
-    /// Arguments are converted to a common type. Otherwise they must have the same.
+    /// Whether the arguments are converted to a common type, as for `anycompatible`. If false, they must all have the same
+    /// type.
     pub is_compatible: bool,
     pub shape: Shape,
 }
@@ -160,13 +162,13 @@ impl Polymorphic {
         })
     }
 
-    /// The type of the elements of an array.
+    /// Returns the polymorphic type of this array type's elements.
     pub fn element(self) -> Polymorphic {
         let shape = Shape::Element;
         Polymorphic { shape, ..self }
     }
 
-    /// Its name and its OID.
+    /// Returns the name and the OID of the type.
     pub fn identity(self) -> (&'static str, u32) {
         let mut all = POLYMORPHIC.iter();
         let found = all.find(|row| (row.2, row.3) == (self.is_compatible, self.shape));
@@ -174,7 +176,7 @@ impl Polymorphic {
     }
 }
 
-/// What `ALTER FUNCTION` can change.
+/// The attributes of a routine that `ALTER FUNCTION` can change.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Attributes {
     pub volatility: Volatility,
@@ -182,7 +184,8 @@ pub struct Attributes {
     pub is_security_definer: bool,
     /// Settings and the values that they have during a call.
     pub settings: Vec<(String, String)>,
-    /// This and the following ones are hints for PostgreSQL's planner. They are only stored.
+    /// Whether the routine is declared `LEAKPROOF`. Like `parallel`, `cost` and `rows`, this is a hint for PostgreSQL's
+    /// planner, and is only stored.
     pub is_leakproof: bool,
     pub parallel: Parallel,
     pub cost: Option<f32>,
@@ -204,14 +207,16 @@ impl Default for Attributes {
     }
 }
 
-/// What the defaults and an unquoted body name. A quoted body depends on nothing.
+/// The dependencies of a routine: the objects that its parameter defaults and its unquoted body refer to. A quoted body
+/// creates no dependencies.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Requires {
     pub relations: Vec<RelationName>,
     pub routines: Vec<CollectionId>,
 }
 
-/// The parsed body, which all sessions share. A copy of a routine begins without it, since the copy may be changed.
+/// A cache of a routine's parsed body, shared by all sessions. A copy of a routine starts with an empty cache, because the
+/// copy may be changed.
 #[derive(Default)]
 pub struct Compiled(OnceLock<Arc<dyn Any + Send + Sync>>);
 
@@ -259,14 +264,14 @@ impl Routine {
         self.parameters.iter().filter(|p| p.mode.is_output())
     }
 
-    /// Its name with its argument types, which is unique among its overloads.
+    /// Returns the routine's name with its argument types, which is unique among its overloads.
     pub fn key(&self) -> RelationName {
         let types: Vec<String> = self.inputs().map(|p| p.declared.to_string()).collect();
         self.name
             .beside(format!("{}({})", self.name, types.join(",")))
     }
 
-    /// The same as messages show it: `f(integer,text)`.
+    /// Returns the routine's name and argument types as messages show them: `f(integer,text)`.
     pub fn signature(&self) -> String {
         match self.name.is_temporary() {
             true => self.key().to_string(),
@@ -311,7 +316,7 @@ impl Routine {
         named.chain(&self.requires.relations)
     }
 
-    /// The statements of a body in SQL.
+    /// Returns the parsed statements of a routine that is written in SQL.
     pub fn statements(&self) -> Result<Arc<Vec<Arc<Parsed>>>> {
         let parse = || {
             Ok(parse::parse(&self.source)?
@@ -323,7 +328,7 @@ impl Routine {
     }
 }
 
-/// A routine with the types that one call site gives it.
+/// A routine with its types resolved for one call site.
 pub struct Callee {
     pub routine: Arc<Routine>,
     /// The type of each of [`Routine::parameters`].
@@ -332,7 +337,7 @@ pub struct Callee {
     pub returns: DataType,
     /// The fields that a result must have. Empty for a scalar, and for a record of unknown shape.
     pub columns: Vec<(String, DataType)>,
-    /// What the language has prepared for these types.
+    /// A cache of the body as its language has compiled it for this call site's types.
     pub compiled: Compiled,
 }
 
@@ -365,7 +370,7 @@ impl fmt::Debug for Callee {
     }
 }
 
-/// What a `CALL` runs. The statement's plan gives the arguments.
+/// The procedure that a `CALL` runs. The statement's plan computes the arguments.
 #[derive(Debug)]
 pub struct ProcedureCall {
     pub callee: Arc<Callee>,
@@ -373,7 +378,7 @@ pub struct ProcedureCall {
     pub outputs: Vec<Option<usize>>,
 }
 
-/// The rows of one call, a piece at a time.
+/// A stream of the rows that one call of a set-returning function produces, in chunks.
 pub type Pieces = futures::stream::BoxStream<'static, Result<Vec<Value>>>;
 
 /// Runs routines for one statement. The session implements it.
@@ -385,7 +390,7 @@ pub trait Routines: Send + Sync {
         arguments: Vec<Vec<Value>>,
     ) -> BoxFuture<'static, Result<Vec<Value>>>;
 
-    /// Makes one call of a function that returns a set. Its rows come in pieces, as they are asked for.
+    /// Starts one call of a set-returning function. Returns a stream that produces its rows in chunks, on demand.
     fn open(
         &self,
         callee: &Arc<Callee>,
@@ -396,7 +401,7 @@ pub trait Routines: Send + Sync {
     }
 }
 
-/// The 0A000 for a call in a place that cannot wait for the session.
+/// Creates the 0A000 error for a routine call in a place that cannot wait for the session to run it.
 pub fn not_callable(callee: &Callee, place: &str) -> Failure {
     let signature = callee.routine.signature();
     Failure::unsupported(format!("calling function {signature} {place}")).with_hint(

@@ -49,7 +49,7 @@ impl Routine {
         all.map(one).collect::<Vec<_>>().join(", ")
     }
 
-    /// What follows `RETURNS`; `None` for a procedure.
+    /// Returns the SQL text that follows `RETURNS`, or `None` for a procedure.
     pub fn result_text(&self, is_qualified: bool) -> Option<String> {
         let columns = self.parameters.iter().filter(|p| p.mode == Mode::Table);
         let columns: Vec<String> = columns.map(|column| named(column, is_qualified)).collect();
@@ -60,7 +60,7 @@ impl Routine {
         })
     }
 
-    /// A body that is not quoted.
+    /// Returns the SQL text of a `RETURN` or `BEGIN ATOMIC` body, or `None` if the body is a quoted string.
     pub fn unquoted_body(&self) -> Option<String> {
         match self.form {
             Form::Quoted => None,
@@ -69,7 +69,7 @@ impl Routine {
         }
     }
 
-    /// The statement that creates or replaces it.
+    /// Returns the text of the statement that creates or replaces the routine.
     pub fn definition(&self, is_qualified: bool) -> String {
         let (kind, name) = (self.kind.name().to_uppercase(), qualified(&self.name));
         let arguments = self.arguments_text(true, is_qualified);

@@ -24,7 +24,7 @@ const VALUE_MAX: u8 = (64 - BITS + 1) as u8;
 /// Registers that are kept one by one. Above, a byte for each register takes less memory.
 const SPARSE_MAX: usize = 1024;
 
-/// See the module.
+/// A HyperLogLog sketch, which estimates the number of distinct values.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Distinct {
     Sparse(BTreeMap<u16, u8>),

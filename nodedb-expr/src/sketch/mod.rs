@@ -17,7 +17,7 @@ pub use quantiles::Quantiles;
 
 use nodedb_types::{Failure, Result, SqlState};
 
-/// A summary of either kind.
+/// A mergeable summary of many values, either for percentiles or for a distinct count.
 #[derive(Debug)]
 pub enum Sketch {
     Quantiles(Quantiles),
@@ -33,7 +33,7 @@ fn invalid() -> Failure {
 }
 
 impl Sketch {
-    /// 22023 for bytes that no summary has.
+    /// Decodes a sketch. Fails with 22023 if the bytes are not a valid sketch.
     pub fn read(bytes: &[u8]) -> Result<Sketch> {
         match bytes.first() {
             Some(&quantiles::KIND) => Quantiles::read(bytes).map(Sketch::Quantiles),
@@ -49,7 +49,7 @@ impl Sketch {
         }
     }
 
-    /// 22023 for a summary of the other kind.
+    /// Merges `other` into this sketch. Fails with 22023 if the two are of different kinds.
     pub fn merge(&mut self, other: &Sketch) -> Result<()> {
         match (self, other) {
             (Sketch::Quantiles(own), Sketch::Quantiles(other)) => own.merge(other),

@@ -24,7 +24,7 @@ const STEP: f64 = 0.020_000_666_706_669_43;
 const SHIFT: i32 = 40_000;
 const INFINITE: i32 = 1 << 20;
 
-/// See the module.
+/// A DDSketch, which estimates percentiles with a relative error of at most 1 %.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Quantiles {
     /// Counts by the bucket's number: 0 has the zeros, negative values have the numbers of their opposites with a
@@ -57,7 +57,7 @@ fn value_of(bucket: i32) -> f64 {
 }
 
 impl Quantiles {
-    /// Adds a value; NaN has no rank in an order of numbers and is left out.
+    /// Adds a value. NaN is ignored, because it has no place in the order of numbers.
     pub fn add(&mut self, value: f64) {
         if !value.is_nan() {
             *self.buckets.entry(bucket_of(value)).or_default() += 1;

@@ -53,7 +53,7 @@ impl Style {
         }
     }
 
-    /// From settings such as `quad_segs=2 endcap=flat`.
+    /// Parses the style of `ST_Buffer` from settings such as `quad_segs=2 endcap=flat`.
     pub fn parse(text: &str) -> Result<Style> {
         let mut style = Style::round(8);
         for setting in budget::ticking(text.split_whitespace()) {
@@ -300,7 +300,7 @@ fn without_dents(path: &[Coord], distance: f64) -> Vec<Coord> {
     }
 }
 
-/// Everything within a distance of a shape. A negative distance shrinks polygons.
+/// Computes `ST_Buffer`: the area within `distance` of a geometry. A negative distance shrinks polygons.
 pub(crate) fn buffer(geometry: &Geometry, distance: f64, style: Style) -> Result<Geometry> {
     if !distance.is_finite() {
         return Err(invalid("the distance of a buffer must be finite"));

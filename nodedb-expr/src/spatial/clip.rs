@@ -76,7 +76,7 @@ impl Grid {
     }
 }
 
-/// How far the result of an overlay within this box may be from the exact one.
+/// Returns the largest error that a polygon overlay within `bounds` can have, compared with the exact result.
 pub(super) fn tolerance(bounds: &Bounds) -> f64 {
     REACH / Grid::new(bounds).scale
 }

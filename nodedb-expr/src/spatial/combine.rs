@@ -14,7 +14,8 @@ pub enum Combination {
 }
 
 impl Combination {
-    /// `values`: geometries or arrays of them. NULLs are left out, and the result is NULL if that leaves nothing.
+    /// Combines geometries, or arrays of geometries, into one geometry. NULLs are skipped, and the result is NULL if
+    /// nothing remains.
     pub fn of<'a>(self, values: impl IntoIterator<Item = &'a Value>) -> Result<Value> {
         let mut all = Vec::new();
         for value in values {

@@ -18,7 +18,7 @@ const UNITS: usize = 100;
 static ELLIPSOID: LazyLock<Geodesic> = LazyLock::new(Geodesic::wgs84);
 static SPHERE: LazyLock<Geodesic> = LazyLock::new(|| Geodesic::new(RADIUS, 0.0));
 
-/// The figure of the earth that is measured on.
+/// The model of the earth's shape on which geographies are measured.
 #[derive(Clone, Copy)]
 pub(crate) struct Earth(&'static Geodesic);
 
@@ -75,7 +75,7 @@ impl Earth {
         all.fold(0.0, |sum, ring| sum + self.path_length(ring))
     }
 
-    /// The weighted mean of the directions of the parts of the highest dimension.
+    /// Returns the centroid of a geography: the weighted mean of the direction vectors of its highest-dimensional parts.
     pub(crate) fn centroid(self, geography: &Geometry) -> Result<Geometry> {
         let parts = Parts::of(geography.shape());
         let mean = |points: &[Coord]| {

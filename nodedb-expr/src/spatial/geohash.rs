@@ -37,7 +37,7 @@ fn length_for(area: &Bounds) -> usize {
     }
 }
 
-/// The hash of the centre of a box. Without a positive length it is as long as the box allows.
+/// Returns the geohash of the centre of a box. If `length` is not positive, the size of the box determines the length.
 pub(crate) fn encode(area: &Bounds, length: i32) -> Result<String> {
     if !bounds::covers(&WORLD, area) {
         return Err(invalid("Geohash requires inputs in decimal degrees"));
@@ -60,7 +60,7 @@ pub(crate) fn encode(area: &Bounds, length: i32) -> Result<String> {
     Ok(budget::ticking(0..length).map(character).collect())
 }
 
-/// The cell of the first `length` characters; of all if that is negative.
+/// Returns the box that the first `length` characters of a geohash denote. A negative `length` uses all characters.
 pub(crate) fn decode(hash: &str, length: i32) -> Result<Bounds> {
     let mut cell = WORLD;
     let characters = hash.chars().take(length.try_into().unwrap_or(usize::MAX));

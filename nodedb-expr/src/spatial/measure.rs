@@ -31,7 +31,7 @@ pub(crate) fn perimeter(geometry: &Geometry) -> Result<f64> {
     Ok(all.fold(0.0, |sum, ring| sum + path_length(ring)))
 }
 
-/// The centre of mass of the parts of the highest dimension.
+/// Returns the centre of mass of a geometry's highest-dimensional parts.
 pub(crate) fn centroid(geometry: &Geometry) -> Result<Geometry> {
     match Parts::measurable(geometry)?.into_shape(1).centroid() {
         Some(c) => Geometry::point(c.x() + 0.0, c.y() + 0.0, geometry.srid()),
@@ -70,7 +70,8 @@ pub(crate) fn interpolated(geometry: &Geometry, fraction: f64) -> Result<Geometr
     }
 }
 
-/// The fraction of a line's length at which it is nearest to a point. `None` if one is empty.
+/// Finds the place on `line` that is nearest to `point`, and returns it as a fraction of the line's length. `None` if
+/// either geometry is empty.
 pub(crate) fn located(line: &Geometry, point: &Geometry) -> Result<Option<f64>> {
     line_of(line, "ST_LineLocatePoint")?;
     line.check_srid(point)?;

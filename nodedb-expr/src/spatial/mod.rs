@@ -31,12 +31,12 @@ pub(crate) fn vertices(shape: &Shape) -> impl Iterator<Item = Coord> {
     budget::ticking(shape.coords_iter()).filter(|c| !c.x.is_nan())
 }
 
-/// `None` for an empty shape.
+/// Returns the bounding box of a geometry, or `None` if it is empty.
 pub(crate) fn bounds_of(geometry: &Geometry) -> Option<Bounds> {
     (!geometry.is_empty()).then(|| bounds::around(vertices(geometry.shape())))
 }
 
-/// The shape with every vertex moved.
+/// Returns a copy of the shape with `to` applied to every vertex.
 pub(crate) fn mapped(shape: &Shape, to: impl Fn(Coord) -> Result<Coord>) -> Result<Shape> {
     shape.try_map_coords(|c| {
         budget::tick();
@@ -51,7 +51,7 @@ pub(crate) fn mapped(shape: &Shape, to: impl Fn(Coord) -> Result<Coord>) -> Resu
     })
 }
 
-/// The greatest dimension of the kinds of its parts, empty ones included.
+/// Returns the highest dimension among a shape's parts: 0 for points, 1 for lines, 2 for polygons. Empty parts count.
 pub(crate) fn dimension(shape: &Shape) -> i32 {
     match shape {
         Shape::LineString(_) | Shape::MultiLineString(_) => 1,
@@ -76,7 +76,7 @@ pub(crate) fn is_single(shape: &Shape) -> bool {
     Kind::of(shape) <= Kind::Polygon
 }
 
-/// The parts of a shape that are not empty, by dimension.
+/// The non-empty parts of a shape, sorted into points, lines and polygons.
 #[derive(Default, Clone)]
 pub(crate) struct Parts {
     pub points: Vec<Point>,
@@ -91,7 +91,7 @@ impl Parts {
         parts
     }
 
-    /// Fails with 22003 for coordinates that are too large to compute with.
+    /// Splits a geometry into its non-empty parts. Fails with 22003 for coordinates that are too large to compute with.
     pub(crate) fn measurable(geometry: &Geometry) -> Result<Parts> {
         check_range(&bounds::around(vertices(geometry.shape())))?;
         Ok(Parts::of(geometry.shape()))
@@ -108,7 +108,8 @@ impl Parts {
         }
     }
 
-    /// The simplest shape that holds them. Without parts it is an empty one of this dimension.
+    /// Combines the parts into the simplest shape that holds them all. Without parts, returns an empty shape of the given
+    /// dimension.
     pub(crate) fn into_shape(self, dimension: i32) -> Shape {
         let all: Vec<Shape> = (self.polygons.into_iter().map(Shape::Polygon))
             .chain(self.lines.into_iter().map(Shape::LineString))
@@ -124,7 +125,8 @@ impl Parts {
     }
 }
 
-/// A multi-geometry if all are single and of one kind, else a collection.
+/// Collects shapes into a multi-geometry if all are single shapes of the same kind, and otherwise into a geometry
+/// collection.
 pub(crate) fn collected(all: Vec<Shape>) -> Shape {
     let kind = all.first().map(Kind::of);
     let is_uniform = all.iter().all(|one| Some(Kind::of(one)) == kind);

@@ -7,7 +7,8 @@ use nodedb_types::{Result, budget};
 
 use super::{Parts, collected, is_single, members, vertices};
 
-/// By Andrew's monotone chain. The ring runs clockwise from the lowest vertex, as that of PostGIS.
+/// Computes the convex hull with Andrew's monotone chain algorithm. As in PostGIS, the ring runs clockwise from the lowest
+/// vertex.
 pub(crate) fn convex_hull(geometry: &Geometry) -> Result<Geometry> {
     let mut points: Vec<Coord> = vertices(geometry.shape()).collect();
     check_range(&bounds::around(points.iter().copied()))?;
@@ -77,7 +78,7 @@ fn thinned(points: &[Coord], tolerance: f64, least: usize) -> Vec<Coord> {
     kept
 }
 
-/// `ST_Simplify`. `None` if nothing is left; `keeps_collapsed` prevents that.
+/// Computes `ST_Simplify`. Returns `None` if the shape collapses to nothing, unless `keeps_collapsed` is set.
 pub(crate) fn simplified(shape: Shape, tolerance: f64, keeps_collapsed: bool) -> Option<Shape> {
     match shape {
         _ if is_empty(&shape) => Some(shape),
@@ -109,7 +110,7 @@ pub(crate) fn simplified(shape: Shape, tolerance: f64, keeps_collapsed: bool) ->
     }
 }
 
-/// The rings of polygons and the ends of lines.
+/// Returns the boundary of a shape: the rings of its polygons and the end points of its lines.
 pub(crate) fn boundary(shape: &Shape) -> Result<Shape> {
     let ends = |ends: Vec<Coord>| Shape::MultiPoint(MultiPoint::from(ends));
     Ok(match shape {

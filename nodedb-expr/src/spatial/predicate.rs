@@ -17,14 +17,14 @@ enum Question {
     Boxes,
 }
 
-/// A test of two geometries or two geographies.
+/// A spatial predicate over two geometries or two geographies.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Predicate {
     question: Question,
     pub is_geodetic: bool,
 }
 
-/// A shape in the form that a predicate needs.
+/// A shape that is prepared as the operand of a spatial predicate.
 pub enum Operand {
     Plane(Prepared),
     Globe(Spherical),
@@ -32,7 +32,7 @@ pub enum Operand {
 }
 
 impl Predicate {
-    /// By the name of its function or operator.
+    /// Looks up a spatial predicate by the name of its function or operator.
     pub fn named(name: &str, is_geodetic: bool) -> Option<Predicate> {
         let question = match name {
             "st_dwithin" => Question::Near,
@@ -55,7 +55,7 @@ impl Predicate {
         self.question != Question::Boxes
     }
 
-    /// Whether it is false for shapes whose [`Predicate::boxes`] do not meet.
+    /// Whether the predicate is always false for shapes whose [`Predicate::boxes`] do not intersect.
     pub fn is_local(self) -> bool {
         self.question != Question::Relation(Relation::Disjoint)
             && !(self.is_geodetic && self.question == Question::Boxes)
@@ -70,7 +70,7 @@ impl Predicate {
         })
     }
 
-    /// Adds the boxes around a shape and everything within a distance of it.
+    /// Appends to `found` the bounding boxes that cover a shape and everything within `distance` of it.
     pub fn boxes(self, ewkb: &[u8], distance: f64, found: &mut Vec<Bounds>) -> Result<()> {
         check_radius(distance)?;
         budget::scan(ewkb.len());

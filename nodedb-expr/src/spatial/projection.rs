@@ -17,7 +17,7 @@ const EQUATOR_RADIUS: f64 = 6_378_137.0;
 /// How far from its centre the local projection is used, metres.
 const LOCAL_METRES_MAX: f64 = 9e6;
 
-/// The same angle between -π and π.
+/// Normalizes an angle to the range from -π to π.
 fn wrapped(radians: f64) -> f64 {
     match radians.abs() <= PI + 1e-12 {
         true => radians,
@@ -84,7 +84,8 @@ pub(crate) struct Local {
 }
 
 impl Local {
-    /// `margin`: metres around the shapes that a result may cover. Fails with 0A000 near a hemisphere.
+    /// Creates a projection that is centred on `shapes`. A result may reach `margin` metres beyond them. Fails with 0A000
+    /// if that area approaches a hemisphere.
     pub(crate) fn around(shapes: &[&Geometry], margin: f64) -> Result<Local> {
         let all = shapes.iter().flat_map(|shape| vertices(shape.shape()));
         let all: Vec<Vector> = all.map(sphere::vector).collect();

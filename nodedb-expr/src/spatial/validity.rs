@@ -6,7 +6,7 @@ use nodedb_types::geo::split::{Meeting, meeting};
 use nodedb_types::geo::{Shape, rings};
 use nodedb_types::{Result, budget};
 
-/// What is wrong, and where.
+/// The reason why a shape is invalid, and the location of the defect.
 pub(crate) type Defect = (&'static str, Coord);
 
 const SELF_INTERSECTION: &str = "Self-intersection";

@@ -11,7 +11,7 @@ use nodedb_types::{Result, Value, budget};
 use super::dictionary::Lexer;
 use super::parser::{is_alphanumeric, tokens};
 
-/// The `tsvector` of texts. A position is left free between two of them, so no phrase spans both.
+/// Builds one `tsvector` from several texts. One position is skipped between texts, so that no phrase spans two of them.
 pub fn document<T: AsRef<str>>(
     configuration: Dictionary,
     texts: impl IntoIterator<Item = T>,
@@ -33,7 +33,8 @@ pub fn document<T: AsRef<str>>(
     tsvector::from_lexemes(lexemes.into_iter().collect())
 }
 
-/// The lexemes of a term's text as a phrase, or else joined by `&`. They get the term's weights.
+/// Converts the text of a query term into its lexemes. They form a phrase if `is_phrase`, and are otherwise joined by `&`.
+/// Each lexeme gets the term's weights.
 pub(crate) fn words(
     configuration: Dictionary,
     written: &Term,

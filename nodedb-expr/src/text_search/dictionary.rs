@@ -99,7 +99,7 @@ fn stem(language: &str, word: &str) -> String {
         .into_owned()
 }
 
-/// What a dictionary makes of a token; `None` for a stop word.
+/// Normalizes a token to its lexeme with a dictionary. Returns `None` for a stop word.
 pub(crate) fn lexeme(dictionary: Dictionary, token: &str) -> Option<String> {
     let lower = |c: char| c.to_lowercase().next().unwrap_or(c);
     let word: String = budget::ticking(token.chars()).map(lower).collect();
@@ -133,7 +133,7 @@ pub(crate) fn for_kind(configuration: Dictionary, kind: Kind) -> Option<Dictiona
 /// Turns the tokens of a text into lexemes, and counts their positions.
 pub(super) struct Lexer {
     configuration: Dictionary,
-    /// That of the last word, from 1. Stop words count.
+    /// The position of the last word that was read, starting at 1. Stop words are counted.
     pub position: usize,
 }
 

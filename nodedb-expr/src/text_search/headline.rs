@@ -58,7 +58,8 @@ fn pairs(text: &str) -> Option<Vec<(&str, String)>> {
 }
 
 impl Options {
-    /// Fails with 42601 for bad syntax, and with 22023 for an unknown option or a bad value.
+    /// Parses the options of `ts_headline`. Fails with 42601 for bad syntax, and with 22023 for an unknown option or a bad
+    /// value.
     pub fn parse(text: &str) -> Result<Options> {
         let invalid = |message: &str| Err(Failure::new(SqlState::InvalidParameterValue, message));
         let mut own = Options {

@@ -48,7 +48,8 @@ fn unquoted(part: &str) -> Cow<'_, str> {
     }
 }
 
-/// The texts of the parts that a filter selects. That is a name or an array of names. Fails with 22023 for others.
+/// Returns the texts of the JSON parts that `filter` selects. The filter is the name of a kind of part, such as `"string"`
+/// or `"key"`, or an array of these names. Any other filter fails with 22023.
 pub(crate) fn texts<'a>(
     document: &'a str,
     filter: &str,
@@ -84,7 +85,7 @@ pub(crate) fn texts<'a>(
         .map(|(_, part)| unquoted(part)))
 }
 
-/// The document without white space, and with other strings as values.
+/// Returns the JSON document with `change` applied to each string value, and with white space removed.
 pub(crate) fn with_strings(
     document: &str,
     change: impl Fn(&str) -> Result<String>,

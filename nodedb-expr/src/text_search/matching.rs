@@ -7,7 +7,8 @@ use nodedb_types::budget;
 use nodedb_types::datatype::table::tsquery::{Node, Operator, Term};
 use nodedb_types::datatype::table::tsvector::{Document, Lexeme};
 
-/// The positions of a term in a document, in any order. `None` if it occurs without positions.
+/// A callback that returns the positions of a term in a document, in any order, or `None` if the term occurs without
+/// positions.
 pub(super) type Occurrences<'a> = &'a dyn Fn(&Term) -> Option<Vec<usize>>;
 
 pub(super) fn holds(query: &Node, occurrences: Occurrences<'_>) -> bool {
@@ -113,7 +114,7 @@ impl Ends {
     }
 }
 
-/// The positions among sorted lexemes of those that a term matches.
+/// Returns the index range of the lexemes that `term` matches. `lexemes` must be sorted.
 pub(super) fn matched(lexemes: &[Lexeme<'_>], term: &Term) -> std::ops::Range<usize> {
     let first = lexemes.partition_point(|lexeme| *lexeme.word < *term.word);
     let count = lexemes[first..].partition_point(|lexeme| term.matches(lexeme.word));
@@ -138,7 +139,8 @@ pub(crate) fn matches(document: Document<'_>, query: &Node) -> bool {
     })
 }
 
-/// The items of a document that each term of a query matches, for testing many parts of the document.
+/// Records which items of a document each query term matches, so that many parts of the document can be tested against the
+/// query.
 pub(super) struct Hits<'q> {
     query: &'q Node,
     /// By the address of the term: the number of each item, ascending, and its position.
@@ -153,7 +155,7 @@ impl<'q> Hits<'q> {
         }
     }
 
-    /// Items are added in the order of their numbers.
+    /// Records that `term` matches `item` at `position`. Items must be added in ascending order.
     pub(super) fn add(&mut self, term: &'q Term, item: usize, position: usize) {
         self.of_terms
             .entry(term)

@@ -33,7 +33,8 @@ impl TextSettings {
         "pg_trgm.strict_word_similarity_threshold",
     ];
 
-    /// Takes note of a setting that has been checked, if it is one of these.
+    /// Stores the already validated value of a setting. Does nothing unless the setting belongs to text search or
+    /// `pg_trgm`.
     pub fn note(&mut self, name: &str, value: &str) {
         if name == Self::CONFIGURATION {
             self.configuration =

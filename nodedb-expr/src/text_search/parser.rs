@@ -70,7 +70,8 @@ fn by_characters(word: &str, [ascii, letters, digits]: [Kind; 3]) -> Kind {
     }
 }
 
-/// The tokens of a text. Without the wholes that are followed by parts, they add up to the text.
+/// Splits a text into tokens. A URL or a hyphenated word is returned whole and then in parts. Apart from these whole
+/// tokens, the tokens concatenate to the text.
 pub(crate) fn tokens(text: &str) -> Tokens<'_> {
     Tokens {
         text,

@@ -8,7 +8,7 @@ use nodedb_types::datatype::table::tsvector::{Document, Lexeme, Position};
 
 use super::matching::{Hits, matched};
 
-/// What an occurrence counts for each weight from D to A.
+/// The ranking factors of the lexeme weights D, C, B and A, in this order.
 pub(crate) type Weights = [f32; 4];
 pub(crate) const DEFAULT_WEIGHTS: Weights = [0.1, 0.2, 0.4, 1.0];
 
@@ -75,7 +75,8 @@ impl<'a> Ranker<'a> {
             .filter_map(|(bit, divisor)| (self.normalization & bit != 0).then_some(divisor))
     }
 
-    /// `ts_rank`: by the nearness of the terms if all are needed, and otherwise by their frequency.
+    /// Computes `ts_rank`. It ranks by the proximity of the terms if the query requires all of them, and otherwise by their
+    /// frequency.
     pub(crate) fn rank(&self, query: &Node) -> f32 {
         if self.lexemes.is_empty() {
             return 0.0;

@@ -147,7 +147,8 @@ impl<'a> Tree<'a> {
 /// Most nodes that the copies of a substitute may have together.
 const COPIED_NODES_MAX: usize = 1 << 22;
 
-/// An empty substitute removes the target. Fails with 54000 or 54001 if the result is too large.
+/// Replaces `target` with `substitute` in a `tsquery`. A substitute of `None` removes the target. Fails with 54000 or 54001
+/// if the result is too large.
 pub(crate) fn rewrite(
     query: &Node,
     target: &Node,
@@ -165,7 +166,7 @@ pub(crate) fn rewrite(
     tree.map(|tree| tree.to_node()).transpose()
 }
 
-/// The same query with its operands in a canonical order.
+/// Returns a copy of a `tsquery` with its operands in canonical order.
 pub(crate) fn sorted(query: &Node) -> Result<Node> {
     Tree::of(query, true).to_node()
 }

@@ -112,7 +112,7 @@ pub extern "C" fn ndb_double(value: f64) -> ndb_value {
     }
 }
 
-/// The value points to the string. NULL gives NDB_NULL.
+/// Makes a text parameter that points to the string without copying it. NULL gives NDB_NULL.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_text(text: Text) -> ndb_value {
     text.as_c_str().map_or(NULL, |text| ndb_value {
@@ -191,8 +191,9 @@ pub extern "C" fn ndb_cancel(connection: ConnectionHandle) {
     let _ = guarded(|| connection.get().map(|open| open.cancel()));
 }
 
-/// For event loops: a non-blocking descriptor that gets bytes when results of the connection make progress. Discard them,
-/// and call ndb_result_wait with a timeout of 0. A connection gives one descriptor, which the caller closes.
+/// Creates a non-blocking file descriptor for event loops. It becomes readable when a result of the connection makes
+/// progress: discard its bytes, and call ndb_result_wait with a timeout of 0. Each connection provides only one descriptor,
+/// which the caller closes.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_descriptor(
     connection: ConnectionHandle,
@@ -228,8 +229,9 @@ pub extern "C" fn ndb_query(
     })
 }
 
-/// Starts a LIVE SELECT in a session of its own, so the connection stays free. `result` is required. Its rows are events,
-/// with the columns event, row_id, after_id and more before those of the query. Freeing the result ends the query.
+/// Starts a LIVE SELECT in a separate session, so the connection stays free. `result` is required. Each of its rows is an
+/// event: the columns event, row_id, after_id and others come first, then the columns of the query. Freeing the result ends
+/// the query.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_live(
     connection: ConnectionHandle,
@@ -343,7 +345,7 @@ pub extern "C" fn ndb_begin(
     send(&connection, &result, &error, || Ok(Request::Begin))
 }
 
-/// Fails with 25P02, and rolls back, if a request of the transaction has failed.
+/// Commits the transaction. If a request in the transaction has failed, it rolls back instead and fails with 25P02.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_commit(
     connection: ConnectionHandle,
@@ -362,7 +364,8 @@ pub extern "C" fn ndb_rollback(
     send(&connection, &result, &error, || Ok(Request::Rollback))
 }
 
-/// The command of its result is "IN TRANSACTION", "IN FAILED TRANSACTION", or empty.
+/// Pings the server. The command tag of the result is the transaction status: "IN TRANSACTION", "IN FAILED TRANSACTION", or
+/// empty.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_ping(
     connection: ConnectionHandle,
@@ -372,8 +375,8 @@ pub extern "C" fn ndb_ping(
     send(&connection, &result, &error, || Ok(Request::Ping))
 }
 
-/// Presents the schema that ndb generate has written. Fails with 55N02, which names the column, if the database does not
-/// fit it. After a later change of the database, requests fail in the same way.
+/// Declares the schema that the client expects, as written by ndb generate. Fails with 55N02, which names the column, if
+/// the database does not match it. If a later schema change breaks the match, requests fail in the same way.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_expect_schema(
     connection: ConnectionHandle,
@@ -461,13 +464,14 @@ pub extern "C" fn ndb_result_arrow(
     })
 }
 
-/// The columns are known after a row was read or a wait has succeeded. Before that it returns 0.
+/// Returns the number of columns. It is 0 until a row has been read or a wait has succeeded.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_result_column_count(result: ResultHandle) -> usize {
     about(&result, |reader| Some(reader.names().len())).unwrap_or(0)
 }
 
-/// NULL if there is no such column. This string and those of the next functions are valid until the result is freed.
+/// Returns the name of a column, or NULL if there is no such column. The string is valid until the result is freed, as are
+/// the strings of ndb_result_columns, ndb_result_command and ndb_result_notices.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_result_column_name(result: ResultHandle, column: usize) -> *const c_char {
     about(&result, |reader| Some(reader.names().get(column)?.as_ptr())).unwrap_or(null())
@@ -497,7 +501,7 @@ pub extern "C" fn ndb_result_count(result: ResultHandle) -> i64 {
     about(&result, Reader::row_count).map_or(-1, |rows| rows as i64)
 }
 
-/// As ndb_cancel, for the request of this result. It also ends a live query.
+/// Cancels the request of this result, like ndb_cancel. It also ends a live query.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_result_cancel(result: ResultHandle) {
     // A freed result has nothing to cancel.

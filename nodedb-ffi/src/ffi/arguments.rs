@@ -24,11 +24,11 @@ pub struct Text(*const c_char);
 #[repr(transparent)]
 pub struct Texts(*const Text);
 
-/// Where a function stores something. It need not be initialised.
+/// An output parameter: a pointer to memory in which the function stores a value. The memory need not be initialised.
 #[repr(transparent)]
 pub struct Out<T>(*mut T);
 
-/// The first of the values whose number follows as an argument.
+/// A pointer to an array of `ndb_value`. Its length is passed as the next argument.
 #[repr(transparent)]
 pub struct Values(*const ndb_value);
 
@@ -38,7 +38,7 @@ pub struct ConnectionHandle(pub usize);
 #[repr(transparent)]
 pub struct ResultHandle(pub usize);
 
-/// Where a function stores why it has failed.
+/// The output parameter in which a failing function stores its error.
 pub type ErrorOut = Out<Option<Box<ndb_error>>>;
 
 fn utf8(bytes: &[u8]) -> Result<&str> {
@@ -59,7 +59,7 @@ impl Text {
 }
 
 impl Texts {
-    /// NULL is an empty list.
+    /// Reads the strings of the array. A NULL pointer gives an empty list.
     pub fn read(&self) -> Result<Vec<&str>> {
         let mut all = Vec::new();
         // SAFETY: no element before this one was NULL, so the array has not ended.
@@ -115,8 +115,8 @@ impl Values {
         unsafe { items(self.0, count) }?.iter().map(value).collect()
     }
 
-    /// For native requests, whose values take the types of their columns. A fraction would be rounded for an integer
-    /// column. As text it is refused.
+    /// Reads `count` values for a native request, in which values take the types of their columns. Doubles are converted to
+    /// text, so that an integer column rejects a fraction instead of rounding it.
     pub fn read_untyped(&self, count: usize) -> Result<Vec<Value>> {
         let untyped = |value| match value {
             Value::Float8(number) => Value::Text(number.to_string()),
@@ -208,7 +208,8 @@ pub fn guarded<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|payload| Err(panicked(&*payload)))
 }
 
-/// The same for a function that returns a status.
+/// Runs the body of an exported function that returns a status, under [`guarded`]. On failure it stores the error in
+/// `error` and returns `NDB_ERROR`.
 pub fn status(error: &ErrorOut, work: impl FnOnce() -> Result<c_int>) -> c_int {
     error.set(None);
     guarded(work).unwrap_or_else(|failure| {

@@ -195,7 +195,7 @@ impl Drop for ArrowArray {
     }
 }
 
-/// Waits for the columns. The stream keeps the reader.
+/// Exports a result as an Arrow C stream, after waiting for its columns. The stream keeps the reader alive.
 pub fn stream(reader: Arc<Reader>) -> Result<ArrowArrayStream> {
     let parts = StreamParts {
         fields: reader.fields()?,

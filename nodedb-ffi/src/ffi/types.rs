@@ -12,35 +12,36 @@ use super::arguments::Out;
 // C: /* The answer to a request, as it arrives. */
 // C: typedef struct ndb_result ndb_result;
 
-/// What the functions return.
+/// The status that a function returns when it succeeds.
 pub const NDB_OK: c_int = 0;
 pub const NDB_ERROR: c_int = 1;
-/// A result has no more rows.
+/// The status that a function returns when a result has no more rows.
 pub const NDB_DONE: c_int = 2;
 pub const NDB_TIMEOUT: c_int = 3;
 
-/// What ndb_result_wait waits for: rows that can be read at once, or the end if there are no more.
+/// Makes ndb_result_wait wait until rows can be read without blocking, or until the request ends if it has no more rows.
 pub const NDB_UNTIL_ROWS: c_int = 0;
-/// The end of the request. All its rows are kept in memory.
+/// Makes ndb_result_wait wait for the end of the request. All its rows are kept in memory.
 pub const NDB_UNTIL_END: c_int = 1;
 
-/// A flag of ndb_result_json: a bigint is a string, also in an array.
+/// A flag of ndb_result_json: writes bigint values as JSON strings, also inside arrays.
 pub const NDB_BIGINT_AS_STRING: c_int = 1;
 
-/// The kinds of ndb_value.
+/// The kind of an ndb_value that is SQL's NULL.
 pub const NDB_NULL: c_int = 0;
-/// `integer` is 0 for false.
+/// The kind of an ndb_value that is a Boolean. Its field `integer` is 0 for false.
 pub const NDB_BOOL: c_int = 1;
-/// `integer`. As a literal of SQL, it is an integer if it fits and otherwise a bigint.
+/// The kind of an ndb_value that is a whole number, in the field `integer`. Like an SQL literal, it has the type integer if
+/// it fits, and otherwise bigint.
 pub const NDB_INT: c_int = 2;
-/// `real`, as double precision.
+/// The kind of an ndb_value that is a double precision number, in the field `real`.
 pub const NDB_DOUBLE: c_int = 3;
-/// `length` bytes of UTF-8 at `data`. As a quoted literal of SQL, it takes the type that it meets. For an array it can
-/// also be a JSON array of up to 4 MiB.
+/// The kind of an ndb_value that is text: `length` bytes of UTF-8 at `data`. Like a quoted SQL literal, it takes its type
+/// from the context. Where an array is expected, it can also be a JSON array of up to 4 MiB.
 pub const NDB_TEXT: c_int = 4;
-/// `length` bytes at `data`, as bytea.
+/// The kind of an ndb_value that is a bytea: `length` bytes at `data`.
 pub const NDB_BYTES: c_int = 5;
-/// `length` floats at `data`, as a vector.
+/// The kind of an ndb_value that is a vector: `length` floats at `data`.
 pub const NDB_VECTOR: c_int = 6;
 
 /// A parameter. The call that takes it copies its data.
@@ -55,10 +56,11 @@ pub struct ndb_value {
     pub type_name: *const c_char,
 }
 
-/// Why a call has failed. Only the first two strings are never NULL. Free it with ndb_error_free.
+/// The error of a failed call. `sqlstate` and `message` are always set; the other strings may be NULL. Free it with
+/// ndb_error_free.
 #[repr(C)]
 pub struct ndb_error {
-    /// Five characters, such as "23505".
+    /// The SQLSTATE of the error: five characters, such as "23505".
     pub sqlstate: *const c_char,
     pub message: *const c_char,
     pub detail: *const c_char,
@@ -67,7 +69,7 @@ pub struct ndb_error {
     pub table: *const c_char,
     pub column: *const c_char,
     pub constraint: *const c_char,
-    /// The character of the statement, from 1; otherwise 0.
+    /// The character position of the error in the statement, starting at 1. It is 0 if the error has no position.
     pub position: u32,
 }
 

@@ -2,8 +2,8 @@
 
 use std::mem::MaybeUninit;
 
-/// Blocks all signals on this thread but those that report a fault in it. So the host's handlers run on the host's threads,
-/// and a write to a closed socket fails instead of ending the process with `SIGPIPE`.
+/// Blocks all signals on this thread, except fault signals such as `SIGSEGV`. The host's signal handlers then run only on
+/// the host's threads, and a write to a closed socket fails instead of ending the process with `SIGPIPE`.
 pub fn block() {
     let mut set = MaybeUninit::<libc::sigset_t>::zeroed();
     // SAFETY: the pointer is to a set, which this initialises.

@@ -31,9 +31,9 @@ fn calls_of(scan: &Scan, conditions: &[Expr]) -> Vec<Option<Call>> {
     conditions.iter().map(call).collect()
 }
 
-/// The source that answers most of some conditions, and their positions, where an index answers
-/// conditions on several of its columns. It is false where one of them is unknown, so it can stand for
-/// them only where unknown counts as false.
+/// Finds the composite index that answers the most `conditions`, on several of its columns. Returns its source and the
+/// positions of the conditions that it answers. The source is false where a condition is unknown, so use it only where
+/// unknown counts as false.
 pub(super) fn together(scan: &Scan, conditions: &[Expr]) -> Result<Option<(Source, Vec<usize>)>> {
     if conditions.len() < 2 || indexes(scan).next().is_none() {
         return Ok(None);
@@ -61,14 +61,14 @@ pub(super) fn together(scan: &Scan, conditions: &[Expr]) -> Result<Option<(Sourc
     }))
 }
 
-/// An order that an index gives.
+/// A row order that a composite index provides.
 pub(super) struct Along {
     pub order: Order,
-    /// The first columns of the index that the conditions fix.
+    /// The number of leading index columns that the conditions fix.
     pub fixed: usize,
 }
 
-/// The order of an index that is that of ORDER BY terms for rows which meet the conditions.
+/// Finds a composite index whose order matches the ORDER BY `keys`, for the rows that satisfy `conditions`.
 pub(super) fn order(scan: &Scan, conditions: &[Expr], keys: &[SortKey]) -> Result<Option<Along>> {
     if indexes(scan).next().is_none() {
         return Ok(None);

@@ -14,7 +14,7 @@ use crate::plan::{
 };
 
 impl LockPlan {
-    /// Reads the first `most` rows, or all.
+    /// Plans the query that reads the rows to lock: the first `most` rows, or all rows for `None`.
     pub fn read(&self, most: Option<u64>) -> Result<Plan> {
         let mut query = self.query.clone();
         if let Some(most) = most {
@@ -49,7 +49,7 @@ impl CheckQueries {
 }
 
 impl Plan {
-    /// What of it the relational executor runs.
+    /// Returns the part of the plan that the relational executor runs, if there is one.
     pub fn into_relational(self) -> Option<RelationalPlan> {
         match self {
             Plan::Get(_) | Plan::Set(_) => None,

@@ -8,7 +8,7 @@ use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::Scan;
 use nodedb_types::Value;
 
-/// What the indexes of a scan hold for the rows that a query looks at.
+/// The indexed expressions of a scan that a query can read from hidden columns instead of computing them.
 pub(crate) struct IndexedExpressions<'a> {
     scan: &'a Scan,
     partial: Vec<Partial<'a>>,
@@ -21,7 +21,8 @@ struct Partial<'a> {
     condition: Vec<Expr>,
 }
 
-/// The condition and the expression of a column that has a value in some rows only.
+/// Splits the expression of a partial index, `CASE WHEN condition THEN expression END`, into the condition and the
+/// expression. `None` for any other form.
 pub fn partial(indexed: &Expr) -> Option<(&Expr, &Expr)> {
     let Expr::Case {
         branches,
@@ -39,7 +40,8 @@ pub fn partial(indexed: &Expr) -> Option<(&Expr, &Expr)> {
 }
 
 impl<'a> IndexedExpressions<'a> {
-    /// `terms`: conditions that all rows of the query satisfy.
+    /// Collects the indexed expressions that are usable for a scan. `terms` are conditions that all rows of the query
+    /// satisfy; they decide which partial indexes apply.
     pub(crate) fn of(scan: &'a Scan, terms: &[Expr]) -> IndexedExpressions<'a> {
         let known = |(column, indexed): &'a (ColumnId, Expr)| {
             let (condition, expression) = partial(indexed)?;
@@ -59,8 +61,9 @@ impl<'a> IndexedExpressions<'a> {
         }
     }
 
-    /// One of the conditions. Those that a partial index has itself are not read from its column, which is
-    /// NULL where they are false.
+    /// Rewrites one of the query's conditions to read indexed expressions from their hidden columns. A condition that is
+    /// part of a partial index's predicate does not use partial indexes, because their column is NULL where the predicate
+    /// is false.
     pub(crate) fn term(&self, e: Expr) -> Expr {
         let mut conditions = self.partial.iter().flat_map(|partial| &partial.condition);
         match conditions.any(|term| term.is_equivalent(&e)) {
@@ -69,7 +72,8 @@ impl<'a> IndexedExpressions<'a> {
         }
     }
 
-    /// A value of rows that satisfy the conditions.
+    /// Rewrites an expression to read indexed expressions from their hidden columns. The result is valid only for rows that
+    /// satisfy the query's conditions.
     pub(crate) fn value(&self, e: Expr) -> Expr {
         self.replaced(e, &self.partial)
     }

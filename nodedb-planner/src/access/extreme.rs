@@ -16,7 +16,8 @@ use nodedb_types::{DataType, Value};
 
 use super::{Chain, bare_column, chain_of, composite};
 
-/// Rewrites every such aggregate of a query, those of its subqueries included.
+/// Rewrites `min` and `max` aggregates to read only the first row of the primary key or of an ordered index, where
+/// possible. Subqueries are included.
 pub(crate) fn rewrite_extremes(rel: &mut Rel) {
     for input in rel.inputs_mut() {
         rewrite_extremes(input);

@@ -20,21 +20,23 @@ use super::lookup::prefer_covering;
 use super::scan::hints_of;
 use super::{Chain, Sources, chain_of, get_of, is_outside};
 
-/// A set query that gives groups, and how the calls are put together from them.
+/// An aggregation that is pushed down to the cores: the set query that returns partial aggregates, and the columns from
+/// which each aggregate call is finished.
 pub struct Grouped {
     /// The scan's number.
     pub scan_id: u32,
     pub query: SetQuery,
-    /// One for each call.
+    /// The partial-aggregate columns of each aggregate call, in the order of the calls.
     pub states: Vec<States>,
 }
 
-/// Columns of a batch of groups that a call is computed from, counted from the first behind the keys.
+/// The positions of the partial-aggregate columns from which one aggregate call is computed. Position 0 is the first column
+/// after the grouping keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct States {
-    /// Rows, or values that are not NULL.
+    /// The position of the column that counts the rows, or the non-NULL values.
     pub count: Option<usize>,
-    /// A sum, or the least or the greatest value.
+    /// The position of the column with the sum, the minimum or the maximum.
     pub value: Option<usize>,
 }
 

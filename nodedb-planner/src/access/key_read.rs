@@ -18,7 +18,7 @@ use nodedb_types::{Collection, DataType, Result, Value, key};
 use super::{bare_column, chain_of, output_positions, within};
 use crate::plan::{GetPlan, Projection, shard_of};
 
-/// A read by key that lacks the key's value only.
+/// A reusable plan for reading one row by primary key. Only the key's value is supplied at execution.
 pub struct KeyRead {
     collection: Arc<Collection>,
     key: FixedKey,
@@ -32,7 +32,7 @@ pub struct KeyRead {
 pub struct FixedKey(Vec<(Expr, DataType)>);
 
 impl FixedKey {
-    /// The key that these conditions name, if they say nothing else.
+    /// Returns the key that `conjuncts` select. `None` unless they fix every key column and test nothing else.
     pub fn of(scan: &Scan, conjuncts: &[Expr]) -> Option<FixedKey> {
         let collection = &scan.collection;
         if !collection.has_key() || conjuncts.len() != collection.key.len() {
@@ -56,8 +56,8 @@ impl FixedKey {
             .map(FixedKey)
     }
 
-    /// The bytes of the key. `None` when no row can have it, or a value cannot be compared as a key: the
-    /// rules in general find a plan then.
+    /// Encodes the key with the given parameter values. Returns `None` if no row can have this key, or if a value cannot be
+    /// compared as a key. The caller then falls back to general planning.
     pub fn bytes(&self, parameters: &[Value]) -> Result<Option<Box<[u8]>>> {
         let mut key = Vec::new();
         for (given, column_type) in &self.0 {
@@ -80,7 +80,7 @@ impl FixedKey {
 }
 
 impl KeyRead {
-    /// The read that a query is whatever its parameters are, if it is one.
+    /// Recognizes a query that reads one row by primary key for any parameter values. Returns `None` for other queries.
     pub fn of(query: &Query) -> Option<KeyRead> {
         let chain = chain_of(&query.rel)?;
         let scan = &chain.scan;
@@ -123,7 +123,8 @@ impl KeyRead {
         })
     }
 
-    /// The read of the row alone; `None` when it needs the plan, or when no row can have the key.
+    /// Returns a direct request for the row, without a plan. `None` if the read needs a full plan, or if no row can have
+    /// the key.
     pub fn row(&self, parameters: &[Value], key_seed: u64, shards: u16) -> Result<Option<GetRow>> {
         let Some(columns) = &self.shown else {
             return Ok(None);
@@ -139,8 +140,8 @@ impl KeyRead {
         }))
     }
 
-    /// The plan for one execution; `None` when the value cannot be compared as a key, so that the
-    /// rules in general have to find a plan.
+    /// Returns the plan for one execution. `None` if a value cannot be compared as a key; the caller then falls back to
+    /// general planning.
     pub fn instantiate(&self, given: &Given<'_>) -> Result<Option<GetPlan>> {
         let mut key = Some(Vec::new());
         for (e, column_type) in &self.key.0 {

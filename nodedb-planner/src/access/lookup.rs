@@ -14,7 +14,7 @@ use nodedb_types::{DataType, Index, IndexId, Result, Value, threshold};
 
 use super::within;
 
-/// So many keys are looked up in a table of any size.
+/// The number of keys up to which lookups are always preferred to a full scan, whatever the size of the table.
 pub const FEW_KEYS: usize = 1024;
 
 /// Rows of the row store that a scan tests in the time of one lookup: of a whole key on its shard, and on each shard of
@@ -29,7 +29,7 @@ const COLUMNAR_SPEED: u64 = 16;
 pub enum Lookup {
     /// The column is the primary key.
     Key,
-    /// It is the first of the primary key's columns.
+    /// The column is the first column of a composite primary key.
     KeyPrefix,
     Index(IndexId),
     /// An index-only read.
@@ -63,7 +63,8 @@ fn covering(scan: &Scan, column: usize, query: &SetQuery) -> Option<IndexId> {
 }
 
 impl Lookup {
-    /// For the column at a position of the collection.
+    /// Chooses how to look up values of the collection's column at position `column`. `None` if neither the primary key nor
+    /// an ordered index begins with it.
     pub fn of(scan: &Scan, column: usize) -> Option<Lookup> {
         let collection = &scan.collection;
         let is_key = collection.has_primary_key() && collection.key.first() == Some(&column);
@@ -75,7 +76,8 @@ impl Lookup {
         by_index.or(is_key.then_some(Lookup::KeyPrefix))
     }
 
-    /// The same for keys that are to be added to a query.
+    /// Chooses how to look up values of a column when the keys will be added to `query`. Unlike [`Lookup::of`], it prefers
+    /// a covering index where the query can use one.
     pub fn in_query(scan: &Scan, column: usize, query: &SetQuery) -> Option<Lookup> {
         let is_expression = |at: usize| matches!(query.sources[at], Source::Expression(_));
         let is_first = query
@@ -87,8 +89,8 @@ impl Lookup {
             .or_else(|| Lookup::of(scan, column))
     }
 
-    /// With more keys a scan of the table's `rows` is cheaper. `is_selective`: the keys are likely to match only a part
-    /// of the rows.
+    /// Returns the largest number of keys for which lookups are cheaper than scanning the table's `rows`. `is_selective`
+    /// means that the keys probably match only some of the rows.
     pub fn keys_max(self, scan: &Scan, rows: Option<u64>, is_selective: bool) -> usize {
         let shards = u64::from(scan.shards.map_or(1, |(shards, _)| shards));
         let speed = match scan.collection.engine.has_columns() {
@@ -124,7 +126,8 @@ impl Lookup {
     }
 }
 
-/// The keys of a column's type that equal these values. `None` if they are not compared within that type.
+/// Converts `values` to sorted lookup keys for a column of `data_type`. Returns `None` if a value cannot be compared within
+/// that type.
 pub fn keys_of_values<'v>(
     values: impl IntoIterator<Item = &'v Value>,
     data_type: &DataType,

@@ -17,7 +17,8 @@ const FIRST_ID: u32 = 1 << 28;
 /// Most combinations of two conditions' values that pruning goes through.
 const COMBINATIONS_MAX: usize = 10_000;
 
-/// Fails with 0A000 for a partitioned table whose partitions were not bound.
+/// Replaces each scan of a partitioned table with scans of the partitions that remain after pruning. Fails with 0A000 if
+/// the table's partitions were not bound.
 pub(super) fn expand(rel: &mut Rel) -> Result<()> {
     let mut next = Ids {
         column: FIRST_ID,
@@ -29,7 +30,8 @@ pub(super) fn expand(rel: &mut Rel) -> Result<()> {
     })
 }
 
-/// The positions of the leaves in which the scan with this id can find rows. The constants of `rel` are folded.
+/// Returns the positions of the leaf partitions in which the scan `id` can find rows. The constants of `rel` must already
+/// be folded.
 pub fn leaves_of(mut rel: Rel, id: u32) -> Result<Vec<usize>> {
     let mut found = Vec::new();
     visit(&mut rel, Vec::new(), &mut |scan, leaves| {
@@ -191,7 +193,8 @@ fn by_hash(level: &Level, terms: &[Expr]) -> Result<Option<Vec<bool>>> {
     Ok(Some(marks))
 }
 
-/// The same by the first part of the key.
+/// Prunes partitions by the ranges that `terms` allow for the first part of the partition key. Returns for each child
+/// whether it remains, or `None` if all remain.
 fn by_ranges(level: &Level, terms: &[Expr]) -> Option<Vec<bool>> {
     let mut marks = vec![false; level.children.len()];
     for range in common_ranges(terms, level.key.first()?, level.key.len() == 1)? {
@@ -255,7 +258,7 @@ fn ranges(term: &Expr, key: &Expr, is_whole: bool) -> Option<Vec<KeyRange>> {
     }
 }
 
-/// What a scan of a partitioned table asks of an index, for one of its leaves.
+/// Translates an index request (`extra`) of a partitioned table's scan into the request for one leaf partition.
 pub fn leaf_extra(root: &Scan, leaf: &Leaf, extra: &Extra) -> Result<Extra> {
     // Each partition has statistics of its own, so their scores are not comparable.
     if extra.is_score() {

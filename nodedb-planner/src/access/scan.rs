@@ -13,15 +13,16 @@ use super::lookup::prefer_covering;
 use super::{Chain, Sources, bare_column, composite, extra_rank, merge_keys, rank_of};
 use crate::plan::Merge;
 
-/// A set query and what is made of its output.
+/// A planned scan: a set query, the order in which its streams are merged, and the expressions that are computed from its
+/// output.
 pub struct ScanPlan {
     pub query: SetQuery,
     pub merge: Option<Merge>,
-    /// Over the query's output columns.
+    /// The result expressions, over the output columns of the set query.
     pub expressions: Vec<Expr>,
 }
 
-/// What a scan must give, before it is a set query.
+/// The conditions, order and limit of a scan, from which its set query is planned.
 pub struct ScanRequest<'a> {
     pub scan: &'a Scan,
     pub conjuncts: Vec<Expr>,
@@ -31,7 +32,7 @@ pub struct ScanRequest<'a> {
     pub limit: Option<u64>,
 }
 
-/// The set query of a chain; `None` when its order is not one that cores know.
+/// Plans a chain as one set query. Returns `None` if the cores cannot produce the chain's order.
 pub fn plan_scan(chain: &Chain, shown: &[Expr]) -> Result<Option<ScanPlan>> {
     let limited = chain.limit.is_some();
     let indexed = IndexedExpressions::of(&chain.scan, &chain.conjuncts);
@@ -70,7 +71,8 @@ pub fn plan_scan(chain: &Chain, shown: &[Expr]) -> Result<Option<ScanPlan>> {
     Ok(Some(planned))
 }
 
-/// Whether terms put rows in the order of their keys; whatever is behind the whole key orders nothing.
+/// Whether the ORDER BY `terms` sort rows in primary key order. Terms after the whole key are ignored, because they cannot
+/// affect the order.
 pub(super) fn is_by_key(scan: &Scan, terms: &[SortKey], descending: bool) -> bool {
     let columns = scan.collection.key.iter().map(|k| scan.columns[*k]);
     let hidden = (!scan.collection.has_key()).then(|| scan.identity[3]);
@@ -135,7 +137,7 @@ fn order_of(
 }
 
 impl ScanRequest<'_> {
-    /// Makes the set query that gives `shown`.
+    /// Plans the set query that provides the result expressions `shown`.
     pub fn plan(mut self, shown: Vec<Expr>) -> Result<ScanPlan> {
         let mut sources = Sources::new(self.scan);
         sources.walks_keys = matches!(self.order, Order::Key(_)) && self.limit.is_some();

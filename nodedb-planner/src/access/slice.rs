@@ -24,13 +24,14 @@ const TILES_MAX: u64 = 1 << 16;
 /// Closed intervals, ascending and disjoint.
 type Intervals<T> = Vec<(T, T)>;
 
-/// The source of a slice's tiles, or `None` if the scan is of no array or needs all tiles. Removes the conditions that
-/// the tiles imply.
+/// Returns the source that selects the array tiles which the conditions touch, and removes the conditions that these tiles
+/// already imply. `None` if the table is not an array, or if all tiles are needed.
 pub(super) fn tiles(scan: &Scan, conjuncts: &mut Vec<Expr>) -> Result<Option<Source>> {
     select(scan, conjuncts, &[])
 }
 
-/// The same for the keys of a join: columns by their positions, each with the values that it may have.
+/// Returns the source that selects the array tiles which the keys of a join touch. `keys` pairs column positions with their
+/// possible values. `None` if the table is not an array, or if all tiles are needed.
 pub fn tiles_of_keys(scan: &Scan, keys: &[(usize, Vec<i64>)]) -> Result<Option<Source>> {
     select(scan, &mut Vec::new(), keys)
 }
@@ -199,7 +200,7 @@ fn intersection(a: &[(i64, i64)], b: &[(i64, i64)]) -> Intervals<i64> {
     both
 }
 
-/// How `EXPLAIN` shows the source of a slice.
+/// Describes the tile selection of an array slice for `EXPLAIN`.
 pub fn show(shape: &Shape, op: &IndexOp) -> Option<String> {
     let count = match op {
         IndexOp::Ordered(Op::Listed(list)) => list.bytes().len() as u64,

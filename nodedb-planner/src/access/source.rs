@@ -20,7 +20,7 @@ pub(crate) struct Sources<'a> {
     pub list: Vec<Source>,
     /// The conditions that each source stands for, so that one asked twice is one source.
     asked: Vec<Asked>,
-    /// The query walks along the key up to a limit, so a condition on the key says where to begin.
+    /// Whether the query reads in primary key order up to a limit. A condition on the key then sets the starting point.
     pub walks_keys: bool,
 }
 
@@ -420,8 +420,8 @@ impl<'a> Sources<'a> {
         }))
     }
 
-    /// The source behind a `text_match` whose value is wanted as a column; `None` for a NULL query,
-    /// which is unknown for every row.
+    /// Returns the position of the source that computes a `text_match` which is used as a result column. `None` if the
+    /// search query is NULL, which makes the match unknown for every row.
     pub(crate) fn truth(&mut self, id: ColumnId) -> Result<Option<usize>> {
         let Some(extra) = self.extra(id) else {
             return Ok(None);

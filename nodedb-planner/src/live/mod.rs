@@ -27,17 +27,19 @@ const LATER_US: i64 = (400 * 86_400 + 3661) * 1_000_000;
 
 /// A live query with its parameters filled in.
 pub struct LivePlan {
-    /// Each scan's table, with the clauses that its rows must satisfy to matter.
+    /// The table of each scan, with the clauses that a changed row must satisfy to affect the result.
     pub tables: Vec<(CollectionId, Vec<Clause>)>,
-    /// Set if changed rows can be tested one by one.
+    /// The row-by-row test, if changed rows can be tested without running the whole query again.
     pub rows: Option<Arc<RowQuery>>,
     /// The result columns that identify a row from one run to the next. `None`: all of them.
     pub identity: Option<Arc<[usize]>>,
-    /// The result can change without a write to these tables: it depends on the clock, or on what a function reads.
+    /// Whether the query must be polled. Its result can then change without a write to its tables, because it depends on
+    /// the clock or on data that a function reads.
     pub is_polled: bool,
 }
 
-/// `is_ordered`: the order of the rows is part of the result. Fails with 0A000 for a query that cannot be live.
+/// Plans how a live query is kept up to date. `is_ordered` means that the row order is part of the result. Fails with 0A000
+/// for a query that cannot be live.
 pub fn plan(mut query: Query, given: &Given<'_>, is_ordered: bool) -> Result<LivePlan> {
     if query.rel.is_volatile() {
         return Err(Failure::unsupported("a volatile function in a live query"));

@@ -32,7 +32,8 @@ pub(super) struct TextTest {
 }
 
 impl TextTest {
-    /// `None` for a score, and for a query that is NULL or no constant.
+    /// Creates the per-row test for a text search. Returns `None` if `extra` is a score, or if the search query is NULL or
+    /// not a constant.
     pub(super) fn new(scan: &Scan, extra: &Extra) -> Result<Option<TextTest>> {
         let op = (text::CONTRACT.predicate)(&scan.collection, &extra.index, &extra_call(extra)?)?;
         let Some(IndexOp::Text(op)) = op else {
@@ -82,16 +83,17 @@ pub struct RowQuery {
     projection: Projection,
 }
 
-/// The rows that are in the result.
+/// The tested rows that belong to the result of a live query.
 pub struct Matches {
-    /// Their positions among the tested rows, ascending.
+    /// The positions of the matching rows among the tested rows, ascending.
     pub positions: Vec<usize>,
-    /// Their result columns.
+    /// The result columns of the matching rows.
     pub batch: RecordBatch,
 }
 
 impl RowQuery {
-    /// `None` if the result depends on more than each row by itself.
+    /// Creates the row-by-row test of a live query. Returns `None` if the result cannot be computed from each row
+    /// independently.
     pub(super) fn new(chain: Chain, query: &Query) -> Result<Option<RowQuery>> {
         let is_filter = chain.order.is_empty() && chain.limit.is_none() && chain.offset == 0;
         if !is_filter || chain.count.is_some() {
@@ -178,8 +180,8 @@ impl RowQuery {
             && self.types.iter().all(|(_, data_type)| is_builtin(data_type))
     }
 
-    /// Tests stored rows. A failure may quote a row that the query itself would not have evaluated, so it must not be
-    /// shown to the client.
+    /// Tests which stored rows belong to the live query's result. Do not show an error from this to the client: it may
+    /// quote a row that the query itself would not have evaluated.
     pub fn test(&self, rows: &[Arc<[u8]>]) -> Result<Matches> {
         let mut batch = self.batch_of(rows)?;
         let mut positions: Vec<usize> = (0..rows.len()).collect();

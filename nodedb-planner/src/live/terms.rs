@@ -24,7 +24,8 @@ const CLAUSES_MAX: usize = 8;
 /// A box in the plane is widened by this part of its coordinates, to cover rounding.
 const MARGIN: f64 = 1e-9;
 
-/// The clauses of conditions that must all be true. Those that tend to admit fewer rows come first.
+/// Converts a scan's conditions, which must all be true, into clauses that the event plane can index. The clauses that tend
+/// to be more selective come first.
 pub(super) fn clauses(scan: &Scan, conditions: &[Expr]) -> Vec<Clause> {
     let indexed = IndexedExpressions::of(scan, &[]);
     let conditions: Vec<_> = conditions.iter().map(|e| indexed.term(e.clone())).collect();

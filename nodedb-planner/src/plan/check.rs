@@ -18,10 +18,10 @@ use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState
 
 use super::failing_row;
 
-/// Which rows of a write a condition is about.
+/// The kind of rows of a write to which a check condition applies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Checked {
-    /// Those that an `INSERT` proposes, whether they conflict or not.
+    /// The rows that an `INSERT` proposes, whether they conflict or not.
     Proposed,
     /// The existing rows that `ON CONFLICT DO UPDATE` finds.
     Conflicting,
@@ -30,14 +30,14 @@ pub enum Checked {
     Updated,
 }
 
-/// What a row violates.
+/// The row policy or view check option that a written row violates.
 #[derive(Clone, Debug)]
 pub enum Violation {
-    /// The permissive policies, or the restrictive one of this name.
+    /// The row violates the named restrictive policy or, for `None`, passes none of the permissive policies.
     Policy(Option<String>),
     /// The policies do not let the role change the existing row.
     Hidden,
-    /// The check option of this view.
+    /// The row violates the `WITH CHECK OPTION` of this view.
     View(RelationName),
 }
 
@@ -68,8 +68,8 @@ impl Violation {
 
 pub struct CheckQuery {
     pub rows: Checked,
-    /// A chain of operators over a placeholder for the rows. Its columns are the table's, then a position in
-    /// `violations`.
+    /// The query that finds a violating row: a chain of operators over a placeholder for the written rows. It returns the
+    /// table's columns, followed by an index into `violations`.
     pub query: Query,
     pub violations: Vec<Violation>,
 }
@@ -82,15 +82,15 @@ pub struct CheckQueries {
     pub environment: Environment,
 }
 
-/// Rows of the written table.
+/// The rows of a write that a check query tests.
 pub enum CheckedRows {
     Encoded(Vec<Box<[u8]>>),
-    /// Its last columns are the table's.
+    /// The rows as an Arrow batch, whose last columns are the table's columns.
     Batch(RecordBatch),
 }
 
 impl CheckQueries {
-    /// Whether these rows have conditions.
+    /// Whether there is a check query for this kind of rows.
     pub fn covers(&self, rows: Checked) -> bool {
         self.queries.iter().any(|query| query.rows == rows)
     }
@@ -100,7 +100,7 @@ impl CheckQueries {
         found.ok_or_else(|| Failure::internal("rows without a check query"))
     }
 
-    /// Fails with 42501 or 44000 if the plan has found a row.
+    /// Fails with 42501 (row policy) or 44000 (check option) if `found`, the result of the check query, contains a row.
     pub fn verify(&self, kind: Checked, found: &[RecordBatch]) -> Result<()> {
         let Some(batch) = found.iter().find(|batch| batch.num_rows() > 0) else {
             return Ok(());
@@ -116,7 +116,7 @@ impl CheckQueries {
     }
 }
 
-/// Replaces the placeholder at the end of a chain.
+/// Replaces the placeholder at the bottom of a check query with `table`, which holds the rows to check.
 pub(crate) fn put_rows(rel: &mut Rel, table: VirtualRef) {
     if let Some(input) = rel.inputs_mut().pop() {
         return put_rows(input, table);

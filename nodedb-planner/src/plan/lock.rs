@@ -13,18 +13,18 @@ use nodedb_types::{Collection, CollectionId, Failure, Result, Value};
 
 use super::write::Identity;
 
-/// Rows of this collection are locked.
+/// A table whose rows a locking query locks.
 #[derive(Clone)]
 pub struct LockTarget {
     pub collection: Arc<Collection>,
-    /// Of a partitioned table: the collection of each partition, by its OID.
+    /// For a partitioned table, maps the OID of each partition to its collection.
     pub partitions: BTreeMap<i64, CollectionId>,
-    /// Position of their identity's first column.
+    /// The position, in the query's output, of the first column that identifies a row of this table.
     pub first: usize,
 }
 
-/// Read rows, lock them in their order, and show those that were locked: `limit` of them behind the first
-/// `offset`.
+/// The plan of a locking query such as `SELECT … FOR UPDATE`. It reads rows, locks them in order, and returns the locked
+/// rows after applying `offset` and `limit`.
 pub struct LockPlan {
     pub query: Query,
     pub parameters: Vec<Value>,
@@ -83,7 +83,7 @@ impl LockTarget {
         all
     }
 
-    /// The versions that these rows of a batch were read in.
+    /// Returns lock requests for the given rows of a batch, each with the row version that was read.
     pub fn rows(&self, batch: &RecordBatch, rows: &[usize]) -> Result<Vec<LockRow>> {
         let columns: Vec<usize> = (self.first..self.first + 4).collect();
         let identity = batch

@@ -45,7 +45,7 @@ fn internal(error: arrow::error::ArrowError) -> Failure {
 }
 
 impl Merge {
-    /// Sorts whole batches that are in no order yet.
+    /// Sorts an unordered batch by the merge keys, keeping at most `limit` rows.
     pub fn sort(&self, batch: &RecordBatch, limit: Option<usize>) -> Result<RecordBatch> {
         let columns: Vec<SortColumn> = self
             .keys
@@ -103,9 +103,9 @@ impl Merge {
         interleave(&all, &picks)
     }
 
-    /// Merges the next batches of several streams, none of them empty, up to the end of the first that
-    /// is used up: what that stream gives next may come before the others' rows. Gives the number of
-    /// rows that each has given, too.
+    /// Merges the next batch of each stream, and stops when one of the batches is used up, because that stream's next rows
+    /// may sort before the remaining ones. No batch may be empty. Returns the merged rows, and the number of rows taken
+    /// from each batch.
     pub fn first(&self, heads: &[RecordBatch]) -> Result<(Vec<RecordBatch>, Vec<usize>)> {
         if let [head] = heads {
             return Ok((vec![head.clone()], vec![head.num_rows()]));

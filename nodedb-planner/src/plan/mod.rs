@@ -46,21 +46,21 @@ pub enum Plan {
     Lock(Box<LockPlan>),
 }
 
-/// Rows by full key: split `get.keys` by core, concatenate what comes back in the order of the
-/// keys (any order will do when there is no single key), then project.
+/// The plan of a read by full primary key. Control splits `get.keys` by core, concatenates the replies in the order of the
+/// keys (or in any order when there is no single key), and applies the projection.
 pub struct GetPlan {
     pub collection: Arc<Collection>,
     pub get: Get,
     pub projection: Arc<Projection>,
 }
 
-/// A set query to every core: merge by `merge`, drop `offset` rows, take `limit`, project. With
-/// [`nodedb_bridge::plan::Output::Count`] the counts are added up and given to
-/// [`Projection::apply_count`] instead.
+/// The plan of a set query that is sent to every core. Control merges the replies by `merge`, skips `offset` rows, takes
+/// `limit` rows and applies the projection. With [`nodedb_bridge::plan::Output::Count`] it adds up the counts and passes
+/// the sum to [`Projection::apply_count`] instead.
 pub struct SetPlan {
     pub collection: Arc<Collection>,
     pub query: Arc<SetQuery>,
-    /// Over the columns of the query's output, in this order; `None` when any order will do.
+    /// The sort keys by which the cores' replies are merged, over the query's output columns. `None` if any order will do.
     pub merge: Option<Merge>,
     pub offset: u64,
     pub limit: Option<u64>,

@@ -11,15 +11,16 @@ use super::trigger::Input;
 /// One execution of a write to a partitioned table. Its steps run in the order of these fields, at one snapshot.
 pub struct PartitionedWrite {
     pub plans: Vec<WritePlan>,
-    /// Leaves with the rows that an `UPDATE` finds there, for [`Router::separate`].
+    /// The leaf partitions that an `UPDATE` reads, each with the rows found there. They are passed to [`Router::separate`].
     pub updated: Vec<(usize, Input)>,
-    /// For [`Router::route`], with the rows that are moved.
+    /// The rows to insert. They are passed to [`Router::route`], together with the rows that an `UPDATE` moves between
+    /// partitions.
     pub inserted: Option<Input>,
     pub router: Arc<dyn Router>,
 }
 
 impl PartitionedWrite {
-    /// The leaves that it can change.
+    /// Returns the leaf partitions that the write can change.
     pub fn leaves(&self) -> Vec<CollectionId> {
         match self.inserted.is_some() || !self.updated.is_empty() {
             true => self.router.leaves(),
@@ -28,7 +29,7 @@ impl PartitionedWrite {
     }
 }
 
-/// The insertion into one leaf.
+/// The planned insertion of rows into one leaf partition.
 pub struct Routed {
     pub plan: WritePlan,
     /// The positions of its rows among all that were routed.
@@ -40,15 +41,16 @@ pub trait Router: Send + Sync {
     /// All leaves of the table.
     fn leaves(&self) -> Vec<CollectionId>;
 
-    /// The constraints of all leaves for which the write has an `ON CONFLICT`.
+    /// Returns the names of the constraints, in all leaf partitions, that the write's `ON CONFLICT` handles.
     fn takes_conflicts_of(&self) -> Vec<String>;
 
     /// Plans the insertion of rows that have the columns of the partitioned table. Fails with 23514 for a row that no
     /// partition takes.
     fn route(&self, batches: &[RecordBatch]) -> Result<Vec<Routed>>;
 
-    /// Divides what an `UPDATE` has read in a leaf. Returns the deletion of the rows that leave it and the update of the
-    /// others, as far as there are any, and the new values of the first for [`Router::route`].
+    /// Splits the rows that an `UPDATE` has read in the leaf partition `at` into rows that move out and rows that stay.
+    /// Returns the plans that delete the former and update the latter, omitting empty plans. Also returns the new values of
+    /// the moving rows, for [`Router::route`].
     fn separate(
         &self,
         at: usize,

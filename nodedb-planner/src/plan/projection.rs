@@ -12,14 +12,14 @@ use nodedb_expr::expr::{ColumnId, Expr, call, eval};
 use nodedb_expr::routine::Routines;
 use nodedb_types::{Result, SqlState, budget};
 
-/// How long expressions may take. It decides on which thread they are computed.
+/// The cost class of a list of expressions. It decides on which thread they are evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cost {
-    /// A few steps for each row.
+    /// The expressions take only a few steps for each row.
     Small,
-    /// They can be attempted, and repeated on another thread.
+    /// The expressions may take long. They can be attempted on the current thread, and repeated on another one.
     Unknown,
-    /// They cannot be repeated, because they call sequences or take locks.
+    /// The expressions may take long and cannot be repeated, because they call sequences or take locks.
     UnknownWithEffects,
 }
 
@@ -70,7 +70,7 @@ impl Projection {
         }
     }
 
-    /// Gives the columns of its input, which have these types.
+    /// Creates an identity projection, which returns its input columns of the given types unchanged.
     pub fn of_input(types: impl Iterator<Item = nodedb_types::DataType>) -> Projection {
         let column = |(data_type, at)| {
             let column = ResultColumn {
@@ -85,13 +85,13 @@ impl Projection {
         Projection::new(columns, expressions)
     }
 
-    /// As [`Projection::apply`], for expressions that call routines.
+    /// Computes the result rows of a batch like [`Projection::apply`], for expressions that call routines.
     pub async fn call(&self, batch: &RecordBatch, routines: &dyn Routines) -> Result<RecordBatch> {
         let arrays = call::evaluate_all(&self.expressions, batch, routines).await?;
         batch_of(self.schema.clone(), arrays, batch.num_rows())
     }
 
-    /// The same with parameters and stable calls such as `now()` replaced by their values.
+    /// Returns a copy of the projection with parameters and stable calls such as `now()` replaced by their values.
     pub fn folded(&self, given: &Given<'_>) -> Result<Projection> {
         let expressions = self.expressions.iter().map(|e| given.fold(e.clone()));
         Ok(Projection {
@@ -115,7 +115,7 @@ impl Projection {
         self.expressions.iter().any(|e| e.sequence_calls() > 0)
     }
 
-    /// Whether the result is columns of the input and nothing computed, so that it cannot fail.
+    /// Whether the projection only selects input columns and computes nothing, so that it cannot fail.
     pub fn is_plain(&self) -> bool {
         let is_column = |e: &Expr| matches!(e, Expr::Column { .. });
         self.expressions.iter().all(is_column)
@@ -149,7 +149,7 @@ impl Projection {
         batch_of(self.schema.clone(), arrays, batch.num_rows())
     }
 
-    /// The input of a projection above a count.
+    /// Wraps a row count in a batch with one row and one column, as the input of a projection.
     pub fn count_batch(count: u64) -> Result<RecordBatch> {
         let count = i64::try_from(count).map_err(|_| {
             nodedb_types::Failure::new(SqlState::NumericOutOfRange, "bigint out of range")
@@ -158,7 +158,7 @@ impl Projection {
         RecordBatch::try_from_iter_with_nullable([("count", array, false)]).map_err(arrow_failure)
     }
 
-    /// The one result row of a count.
+    /// Applies the projection to a row count, and returns the single result row.
     pub fn apply_count(&self, count: u64) -> Result<RecordBatch> {
         self.apply(&Projection::count_batch(count)?)
     }

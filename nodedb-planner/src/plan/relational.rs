@@ -20,7 +20,7 @@ impl RelationalPlan {
         self.query.rel.calls_routine()
     }
 
-    /// Whether it is one row of calls with little work around them. Such a plan needs no thread of its own.
+    /// Whether the plan only computes one row of routine calls, with little other work. It then needs no thread of its own.
     pub fn is_only_calls(&self) -> bool {
         let expressions = one_row(self).unwrap_or_default();
         let mut all = expressions.iter().map(|(_, e)| e);
@@ -33,7 +33,8 @@ impl RelationalPlan {
     }
 }
 
-/// The expressions of a query that is a select list without subqueries.
+/// Returns the expressions of a query that is only a select list, without `FROM` and without subqueries. `None` for other
+/// queries.
 pub fn one_row(plan: &RelationalPlan) -> Option<&[(ColumnId, Expr)]> {
     let Rel::Project { input, expressions } = &plan.query.rel else {
         return None;

@@ -13,8 +13,8 @@ use nodedb_types::{Collection, DataType, Failure, Result, budget};
 use super::row_checks::Checks;
 use crate::plan::types;
 
-/// `UPDATE … SET`, `DELETE` and `ON CONFLICT DO UPDATE` on one row. Columns of the expressions are
-/// positions in the row, those of the proposed row follow it.
+/// The change that `UPDATE … SET`, `DELETE` or `ON CONFLICT DO UPDATE` makes to one row. Its expressions refer to columns
+/// by position: first those of the existing row, then those of the proposed row.
 #[derive(Debug)]
 pub struct Change {
     types: Vec<DataType>,
@@ -30,7 +30,8 @@ pub struct Change {
 }
 
 impl Change {
-    /// `position`: of a column in the row, or in the proposed row behind it.
+    /// Creates the change of one row. `position` maps a column id to its position in the existing row, or in the proposed
+    /// row that follows it.
     pub fn new(
         collection: &Collection,
         condition: Option<Expr>,
@@ -65,7 +66,7 @@ impl Change {
         })
     }
 
-    /// The same for one that fails with 42501 at a row for which this is not true.
+    /// Adds the row policy condition `allowed`: the change fails with 42501 on a row for which it is not true.
     pub fn only_where(
         mut self,
         allowed: Option<Expr>,

@@ -35,7 +35,8 @@ fn check_readable(value: &Value) -> Result<()> {
     }
 }
 
-/// What the rows of a collection must satisfy.
+/// The constraints and row policies that new rows of a collection must satisfy, and the expressions of its generated
+/// columns.
 #[derive(Debug)]
 pub struct Checks {
     collection: Arc<Collection>,
@@ -52,7 +53,7 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// `position`: of a column in the row.
+    /// Creates the checks for new rows of a collection. `position` maps a column id to its position in the row.
     pub fn new(
         collection: Arc<Collection>,
         generated: Vec<(usize, Expr)>,
@@ -90,7 +91,7 @@ impl Checks {
         }))
     }
 
-    /// Accepts every row as it is, because triggers may still change it.
+    /// Creates checks that accept every row unchanged. They are used while triggers may still change the row.
     pub fn postponed(table: &Collection) -> Result<Arc<Checks>> {
         let lenient = Collection {
             key: Vec::new(),
@@ -134,8 +135,8 @@ impl Checks {
         self.check(values)
     }
 
-    /// The same for a row that replaces another. It loses the vector of each embedded text that has changed. `old`: the
-    /// value that a column had.
+    /// Computes the generated columns of an updated row, then checks it. An embedding vector is cleared if its source text
+    /// has changed. `old` returns the previous value of a column.
     pub(crate) fn complete_update(
         &self,
         values: &mut [Value],
@@ -170,7 +171,7 @@ impl Checks {
         Ok(())
     }
 
-    /// Rows with their generated columns. The row's columns begin at `first`.
+    /// Returns the batch with its generated columns computed. The table's columns begin at position `first`.
     pub(crate) fn generate(&self, rows: &RecordBatch, first: usize) -> Result<RecordBatch> {
         if self.generated.is_empty() {
             return Ok(rows.clone());
@@ -188,7 +189,7 @@ impl Checks {
         RecordBatch::try_new(schema, columns).map_err(arrow_failure)
     }
 
-    /// The 42501 for an existing row that policies do not let the role change.
+    /// Creates the 42501 error for an existing row that row policies do not let the role change.
     pub fn hidden(&self) -> Failure {
         Violation::Hidden.failure(&self.collection, &[])
     }
@@ -207,8 +208,8 @@ impl Checks {
         Ok(())
     }
 
-    /// Fails with 23502, 23514 or 42501 for a row that must not be there. What is unknown holds for constraints,
-    /// and not for policies.
+    /// Fails with 23502, 23514 or 42501 if a row violates NOT NULL, a CHECK constraint or a row policy. An unknown (NULL)
+    /// result passes a constraint but fails a policy.
     pub fn check(&self, values: &[Value]) -> Result<()> {
         self.check_policies(values)?;
         check_not_null(&self.collection, values)?;
@@ -246,5 +247,5 @@ impl Checks {
     }
 }
 
-/// A condition of new rows, and the restrictive policy that has it.
+/// A row policy condition that new rows must satisfy, with the policy's name if it is restrictive.
 pub type RowCheck = (Option<String>, Expr);

@@ -17,7 +17,7 @@ use nodedb_types::{Collection, DataType, Index, Result, ShardId, Value, key};
 use super::Returning;
 use super::write::{Staged, affected_twice, expected, types};
 
-/// A row before and after a statement, where other keys may depend on what changed.
+/// The watched values of one row before and after a statement. Other keys may depend on these values.
 #[derive(Debug)]
 pub struct Change {
     pub before: Option<Watched>,
@@ -32,7 +32,7 @@ pub struct Watched {
 }
 
 impl Watched {
-    /// The values of some of the columns that are watched; `None` when one of them is NULL.
+    /// Returns the row's values of `columns`, a subset of the `watched` columns. `None` if one of the values is NULL.
     pub fn known(&self, watched: &[usize], columns: &[usize]) -> Option<Vec<&Value>> {
         let value = |column: &usize| {
             let at = watched.iter().position(|w| w == column)?;
@@ -41,7 +41,7 @@ impl Watched {
         columns.iter().map(value).collect()
     }
 
-    /// The values of some of the columns that are watched.
+    /// Returns the row's values of `columns`, a subset of the `watched` columns.
     pub fn of(&self, watched: &[usize], columns: &[usize]) -> Vec<Value> {
         let value = |column: &usize| {
             self.values
@@ -55,14 +55,14 @@ impl Watched {
     }
 }
 
-/// Unique indexes, beside the primary key, in which an `ON CONFLICT` looks for the rows that are in the way.
+/// The unique indexes, other than the primary key, in which `ON CONFLICT` looks for conflicting rows.
 #[derive(Clone)]
 pub struct Arbiters {
     pub indexes: Arc<[Arc<Index>]>,
     pub on_conflict: OnConflict,
 }
 
-/// Keys of rows by the key of their entry in one unique index.
+/// Maps the entries of one unique index to the primary keys of the rows that hold them.
 pub type Taken = HashMap<Box<[u8]>, Box<[u8]>>;
 
 /// The key of a row's entry in a unique index; `None` when a value is NULL.
@@ -79,7 +79,7 @@ fn entry_of(row: &[u8], index: &Index, types: &[DataType]) -> Result<Option<Box<
 }
 
 impl Arbiters {
-    /// For each index the entries that new rows would have.
+    /// Returns, for each arbiter index, the index keys that the new rows of `writes` would have.
     pub fn entries(
         &self,
         collection: &Collection,
@@ -98,8 +98,8 @@ impl Arbiters {
     }
 }
 
-/// What control reads of rows that are there before they are staged: surrogate, version, key, shard,
-/// then every column.
+/// Returns the columns that control reads from existing rows before it stages a write: surrogate, version, key, shard, then
+/// every table column.
 pub fn existing_output(collection: &Collection) -> Arc<[OutputColumn]> {
     [
         OutputColumn::Surrogate,
@@ -155,21 +155,21 @@ fn read_existing(
     Ok(found)
 }
 
-/// A write whose rows are staged.
+/// The context in which control applies writes by key to the existing rows, to compute the rows to stage.
 pub struct Staging<'a> {
     pub collection: &'a Collection,
-    /// Rows that have expired by then are none, microseconds since 1970.
+    /// The current time in microseconds since 1970. Rows that have expired by then count as absent.
     pub now_us: i64,
     pub returning: Option<&'a Returning>,
-    /// Columns of which the changes are wanted.
+    /// The columns whose old and new values must be reported.
     pub watched: &'a [usize],
-    /// With what each of the indexes knows of the new rows' entries.
+    /// The arbiter indexes of `ON CONFLICT`, each with the existing rows that already hold the new rows' entries.
     pub arbiters: Option<(&'a Arbiters, Vec<Taken>)>,
 }
 
 impl Staging<'_> {
-    /// Decides on each row. `existing`: batches of [`existing_output`] for the keys of `writes`, and of
-    /// the rows that the arbiters know.
+    /// Applies each write to its existing row, if any, and returns the rows to stage. `existing` holds batches of
+    /// [`existing_output`] for the keys of `writes` and for the conflicting rows in the arbiter indexes.
     pub fn stage(mut self, writes: Vec<RowWrite>, existing: &[RecordBatch]) -> Result<Staged> {
         let collection = self.collection;
         let existing = read_existing(collection, existing, self.now_us)?;

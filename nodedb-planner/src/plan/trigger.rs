@@ -21,9 +21,9 @@ use super::{Command, Cost, Folded, Plan, ROW_IDENTITY, Sink, SinkKind, shard_of}
 /// The enabled triggers that one write can fire.
 #[derive(Debug, Clone)]
 pub struct Triggers {
-    /// What the write can do, in the order of its `BEFORE` statement triggers.
+    /// The events that the write can cause, in the order in which their `BEFORE` statement triggers fire.
     pub events: Vec<Event>,
-    /// In the order in which they fire. A trigger for several events has an entry for each.
+    /// The triggers in firing order. A trigger for several events has an entry for each.
     pub all: Vec<PlannedTrigger>,
 }
 
@@ -35,16 +35,17 @@ pub struct PlannedTrigger {
     pub condition: Option<Condition>,
 }
 
-/// `WHEN`. A column of the expression is a position in `reads`.
+/// The `WHEN` condition of a trigger. The column ids in its expression are positions in `reads`.
 #[derive(Debug, Clone)]
 pub struct Condition {
     pub expr: Expr,
-    /// For each value that it reads: whether it is of the new row, its column and its type.
+    /// The values that the condition reads. Each has a flag that is true for the new row and false for the old one, a
+    /// column position and a type.
     pub reads: Vec<(bool, usize, DataType)>,
 }
 
 impl Triggers {
-    /// Those of one kind, in their order.
+    /// Returns the triggers with the given timing, level (row or statement) and event, in firing order.
     pub fn of(
         &self,
         timing: Timing,
@@ -57,13 +58,14 @@ impl Triggers {
         })
     }
 
-    /// Whether a trigger runs before rows are written, or in place of that. What it does decides the outcome for each row.
+    /// Whether the write has a `BEFORE` or `INSTEAD OF` trigger. Rows are then written one at a time, because the trigger
+    /// decides the outcome for each.
     pub fn is_row_by_row(&self) -> bool {
         let mut all = self.all.iter().map(|trigger| &trigger.definition);
         all.any(|trigger| trigger.timing != Timing::After)
     }
 
-    /// Whether they are those of a view, which they write in place of the statement.
+    /// Whether the triggers include an `INSTEAD OF` trigger, which performs the write to a view in place of the statement.
     pub fn are_instead(&self) -> bool {
         self.all
             .iter()
@@ -79,12 +81,12 @@ impl Triggers {
 }
 
 impl PlannedTrigger {
-    /// `None` if it has no `WHEN`.
+    /// Returns the cost of the trigger's `WHEN` condition, or `None` if it has none.
     pub fn cost_of_condition(&self) -> Option<Cost> {
         (self.condition.as_ref()).map(|condition| Cost::of([&condition.expr]))
     }
 
-    /// Whether it has no `WHEN`, or that is true for these rows.
+    /// Whether the trigger fires for the given old and new row: it has no `WHEN` condition, or the condition is true.
     pub fn applies(&self, old: Option<&[Value]>, new: Option<&[Value]>) -> Result<bool> {
         let Some(Condition { expr, reads }) = &self.condition else {
             return Ok(true);
@@ -128,17 +130,18 @@ pub struct RowByRow {
     pub sink: RowSink,
 }
 
-/// Batches in the form that the write's [`Sink`] takes.
+/// The input rows of a write, either as ready batches or as a plan that reads them. They have the layout that the write's
+/// [`Sink`] expects.
 pub enum Input {
     Ready(Vec<RecordBatch>),
     Read(Box<Plan>),
 }
 
-/// What a statement wants to do to one row.
+/// The change that a statement proposes for one row: the event, the old values and the new values.
 pub struct Candidate {
     pub event: Event,
     pub old: Option<Vec<Value>>,
-    /// Its generated columns are NULL.
+    /// The proposed new row. Its generated columns are still NULL.
     pub new: Option<Vec<Value>>,
 }
 
@@ -146,7 +149,8 @@ pub struct Candidate {
 #[derive(Clone)]
 pub struct RowSink {
     pub sink: Arc<Sink>,
-    /// Set if `ON CONFLICT DO UPDATE` has `BEFORE UPDATE` row triggers. Its new rows are checked only after them.
+    /// The checks for rows that `ON CONFLICT DO UPDATE` changes. Set only if there are `BEFORE UPDATE` row triggers; the
+    /// rows are then checked after these triggers.
     pub upsert_checks: Option<Arc<Checks>>,
 }
 
@@ -229,12 +233,12 @@ impl RowSink {
         RecordBatch::try_from_iter_with_nullable(named).map_err(arrow_failure)
     }
 
-    /// [`Sink::fold`] for one row of the input. `new`: the values that its triggers have returned.
+    /// Converts one input row into writes, like [`Sink::fold`]. `new` holds the values that the row's triggers returned.
     pub fn fold(&self, batch: &RecordBatch, row: usize, new: Option<&[Value]>) -> Result<Folded> {
         budget::scope(|| self.sink.fold(&self.with_values(batch, row, new)?))
     }
 
-    /// `RETURNING` for a row of a view that a trigger has handled.
+    /// Computes `RETURNING` for a row of a view that an `INSTEAD OF` trigger has handled.
     pub fn returned(
         &self,
         batch: &RecordBatch,
@@ -247,12 +251,14 @@ impl RowSink {
         })
     }
 
-    /// Whether the new rows of `ON CONFLICT DO UPDATE` must pass [`RowSink::upserted`].
+    /// Whether the new rows of `ON CONFLICT DO UPDATE` are still unchecked, so that the caller must pass them to
+    /// [`RowSink::upserted`].
     pub fn leaves_upserts_unchecked(&self) -> bool {
         self.upsert_checks.is_some()
     }
 
-    /// Completes and checks the row that replaces `old`, which has this key.
+    /// Computes the generated columns of the row `new` and checks it. Returns the write that replaces the row `old`, whose
+    /// primary key is `key`.
     pub fn upserted(&self, key: &[u8], old: &[Value], mut new: Vec<Value>) -> Result<RowWrite> {
         let table = &self.sink.collection;
         let checks = self.upsert_checks.as_ref().unwrap_or(&self.sink.checks);
@@ -284,7 +290,7 @@ pub fn version_of(row: StagedRow) -> Option<LockRow> {
     })
 }
 
-/// A new row as a `BEFORE` trigger sees it.
+/// Sets the generated columns of a new row to NULL, which is how a `BEFORE` trigger sees them.
 pub fn without_generated(table: &Collection, mut row: Vec<Value>) -> Vec<Value> {
     for (value, _) in row
         .iter_mut()

@@ -49,19 +49,19 @@ pub struct WritePlan {
     pub collection: Arc<Collection>,
     pub returning: Option<Arc<Returning>>,
     pub source: WriteSource,
-    /// Columns of which control has to know what changes; none where no other key depends on it.
+    /// The columns whose old and new values control must track, because other keys depend on them. It may be empty.
     pub watched: Arc<[usize]>,
     pub arbiters: Option<Arbiters>,
-    /// It has `ON CONFLICT DO UPDATE … WHERE`, which locks a row before it tests the condition.
+    /// Whether the write has `ON CONFLICT DO UPDATE … WHERE`, which locks a row before it tests the condition.
     pub is_conditional_upsert: bool,
     pub check_queries: Option<Box<CheckQueries>>,
     pub triggers: Option<Arc<super::trigger::Triggers>>,
-    /// The ends of `FOR PORTION OF`. The parts of the old rows outside of them are to be inserted again.
+    /// The two bounds of `FOR PORTION OF`. The parts of the old rows that lie outside these bounds must be inserted again.
     pub portion: Option<Box<[Value; 2]>>,
 }
 
 impl WritePlan {
-    /// Whether control must compute its rows, because it needs their values.
+    /// Whether control must compute the written rows itself, because it needs their values.
     pub fn is_tracked(&self) -> bool {
         !self.watched.is_empty() || self.check_queries.is_some() || self.collection.is_partitioned()
     }
@@ -70,7 +70,7 @@ impl WritePlan {
         !self.takes_conflicts_of().is_empty()
     }
 
-    /// The constraints for which it has an ON CONFLICT: a row that is there already is no failure to it.
+    /// Returns the names of the constraints that the write's `ON CONFLICT` handles. A conflict on them is not an error.
     pub fn takes_conflicts_of(&self) -> Vec<String> {
         let by_key = match &self.source {
             WriteSource::Keyed(rows) => rows.iter().any(|row| match &row.action {
@@ -90,26 +90,26 @@ impl WritePlan {
     }
 }
 
-/// What `RETURNING` asks of the changed rows.
+/// The `RETURNING` clause of a write: the columns that it needs of the changed rows, and the expressions over them.
 #[derive(Debug)]
 pub struct Returning {
-    /// To be sent back by a core that writes by key.
+    /// The columns that a core sends back for a write by key.
     pub output: Arc<[OutputColumn]>,
-    /// Over these columns.
+    /// The `RETURNING` expressions, over the columns of `output`.
     pub projection: Arc<Projection>,
-    /// If it calls routines: computes the result from what `projection` gives, after the write.
+    /// Set if `RETURNING` calls routines. It computes the final result from the output of `projection`, after the write.
     pub calls: Option<Projection>,
 }
 
 pub enum WriteSource {
-    /// Writes by full key; no key occurs twice.
+    /// Row writes whose full primary keys are already known. No key occurs twice.
     Keyed(Vec<RowWrite>),
-    /// Run `read`, hand its batches to the sink.
+    /// The rows come from running the plan `read`. Its batches are passed to the sink.
     Read {
         read: Box<Plan>,
         sink: Arc<Sink>,
     },
-    /// Hand these batches to the sink.
+    /// The rows are already computed. Their batches are passed to the sink.
     Ready {
         batches: Vec<RecordBatch>,
         sink: Arc<Sink>,
@@ -118,58 +118,59 @@ pub enum WriteSource {
     Partitions(Box<super::partition::PartitionedWrite>),
 }
 
-/// What a batch of a read becomes.
+/// The writes that a [`Sink`] produces from one batch of input rows.
 pub enum Folded {
-    /// Of an `INSERT … SELECT`: like [`WriteSource::Keyed`], to be checked for keys that occur
-    /// twice in the whole statement by [`check_distinct`](Sink::check_distinct).
+    /// The writes by key of an `INSERT … SELECT`, as in [`WriteSource::Keyed`]. The caller must still check the whole
+    /// statement for duplicate keys with [`check_distinct`](Sink::check_distinct).
     Writes(Vec<RowWrite>),
-    /// Of an `UPDATE` or `DELETE`.
+    /// The rows to stage for an `UPDATE` or `DELETE`.
     Staged(Staged),
 }
 
-/// Rows to be staged, and what the client is told of them.
+/// The rows that a write stages, with the row count and the `RETURNING` rows for the client.
 #[derive(Debug, Default)]
 pub struct Staged {
     pub rows: Vec<StagedRow>,
-    /// Rows changed, as the command's tag says.
+    /// The number of changed rows, as reported in the command tag.
     pub affected: u64,
     /// Result rows of `RETURNING`.
     pub returning: Option<RecordBatch>,
-    /// Of the columns that are watched.
+    /// The old and new values of the watched columns in the changed rows.
     pub changes: Vec<Change>,
-    /// Rows that an upsert has met and left unchanged. They are to be locked in the version that was read.
+    /// The rows that an upsert conflicted with but left unchanged. They must be locked in the version that was read.
     pub unchanged: Vec<LockRow>,
 }
 
-/// Turns what a read gives into writes.
+/// Converts the batches that a write statement reads into row writes.
 pub struct Sink {
     pub collection: Arc<Collection>,
     pub kind: SinkKind,
     pub returning: Option<Arc<Returning>>,
     pub checks: Arc<Checks>,
     pub environment: Environment,
-    /// Their values before the change are the last columns of an `UPDATE` or `DELETE`.
+    /// The columns whose changes are tracked. For an `UPDATE` or `DELETE`, their old values are the last columns of the
+    /// input.
     pub watched: Arc<[usize]>,
 }
 
 pub enum SinkKind {
-    /// Input: a column for each column of the collection.
+    /// An `INSERT`. The input has one column for each column of the collection.
     Insert {
         on_conflict: OnConflict,
-        /// Other unique indexes decide as well on what becomes of a row.
+        /// Whether `ON CONFLICT` also looks for conflicts in unique indexes other than the primary key.
         has_arbiters: bool,
     },
-    /// Input: surrogate, version, shard, key, then the new row.
+    /// An `UPDATE`. The input columns are surrogate, version, shard and key, followed by the new row.
     Update,
-    /// Input: surrogate, version, shard, key, then the old row (its columns, or none when nothing
-    /// is to be returned).
+    /// A `DELETE`. The input columns are surrogate, version, shard and key, followed by the old row if anything is to be
+    /// returned.
     Delete,
-    /// Input: as for an `UPDATE`, and in the last column what is done to the row, as a number of these. The
-    /// identity of a row that is inserted is NULL.
+    /// A `MERGE`. The input is that of an `UPDATE`, plus a last column with the row's action as an index into `commands`.
+    /// The identity columns of a row to insert are NULL.
     Merge { commands: Arc<[Command]> },
 }
 
-/// Columns that stand before the row in what an `UPDATE` or `DELETE` reads.
+/// The columns that identify a row version. They precede the row's values in the input of an `UPDATE` or `DELETE`.
 pub const ROW_IDENTITY: [OutputColumn; 4] = [
     OutputColumn::Surrogate,
     OutputColumn::Version,
@@ -178,7 +179,8 @@ pub const ROW_IDENTITY: [OutputColumn; 4] = [
 ];
 
 impl Returning {
-    /// The cost of computing rows to write, whose checks can be anything, and of what is returned of them.
+    /// Returns the cost class of computing a write's rows and its `RETURNING` list. It is never small, because the checks
+    /// can be arbitrary expressions.
     pub fn cost_of_write(returning: Option<&Returning>) -> Cost {
         match returning.is_some_and(|returning| returning.projection.has_effects()) {
             true => Cost::UnknownWithEffects,
@@ -228,7 +230,7 @@ impl Sink {
         }
     }
 
-    /// Drops or refuses writes whose key an earlier write of the statement has.
+    /// Drops or refuses each write whose key duplicates that of an earlier write of the statement.
     pub fn check_distinct(&self, writes: Vec<RowWrite>) -> Result<Vec<RowWrite>> {
         // They are told apart row by row then.
         if let SinkKind::Insert {
@@ -386,7 +388,7 @@ impl Sink {
         self.staged(rows, changes, &batch)
     }
 
-    /// Fails with 21000 when several source rows of a MERGE change one row. `rows`: all of the statement.
+    /// Fails with 21000 if several source rows of a `MERGE` change the same row. `rows` must be all rows of the statement.
     pub fn check_once(&self, rows: &[StagedRow]) -> Result<()> {
         if !matches!(self.kind, SinkKind::Merge { .. }) {
             return Ok(());
@@ -429,7 +431,7 @@ impl Sink {
         })
     }
 
-    /// `RETURNING` for rows whose columns begin at `first`.
+    /// Computes `RETURNING` for a batch in which the table's columns begin at position `first`.
     pub(super) fn returned(
         &self,
         batch: &RecordBatch,
@@ -515,7 +517,8 @@ pub fn shard_of(collection: &Collection, key: &[u8], environment: &Environment) 
     collection.shard_of(key, environment.key_seed, environment.shards)
 }
 
-/// The key of a row; `None` where rows have hidden ids. 54000 when it is too long.
+/// Encodes the primary key of a row. Returns `None` if the table has hidden ids instead of a key. Fails with 54000 if the
+/// key is too long.
 pub(super) fn key_of(collection: &Collection, values: &[Value]) -> Result<Option<Box<[u8]>>> {
     if !collection.has_key() {
         return Ok(None);
@@ -533,7 +536,7 @@ pub fn types(collection: &Collection) -> Vec<DataType> {
     collection.columns.iter().map(|c| c.data_type).collect()
 }
 
-/// 23502 when a NOT NULL column or the key is NULL.
+/// Fails with 23502 if a NOT NULL column or a key column is NULL.
 pub(crate) fn check_not_null(collection: &Collection, values: &[Value]) -> Result<()> {
     for (i, (column, value)) in collection.columns.iter().zip(values).enumerate() {
         if value.is_null() && (column.not_null || collection.is_key(i)) {
@@ -555,8 +558,8 @@ pub(crate) fn check_not_null(collection: &Collection, values: &[Value]) -> Resul
     Ok(())
 }
 
-/// The detail of a constraint violation, with values cut to 64 characters as in PostgreSQL. Dropped columns and those
-/// behind indexes are left out.
+/// Formats a row for the error detail of a constraint violation. Values are cut to 64 characters, as in PostgreSQL. Dropped
+/// columns and the hidden columns of indexes are left out.
 pub(crate) fn failing_row(collection: &Collection, values: &[Value]) -> String {
     let is_shown =
         |at: usize| !collection.columns[at].is_hidden || collection.document() == Some(at);
@@ -579,7 +582,7 @@ pub(crate) fn failing_row(collection: &Collection, values: &[Value]) -> String {
     format!("Failing row contains ({}).", cells.join(", "))
 }
 
-/// One row of an INSERT; `values` have the columns' types, and were checked.
+/// Creates the write that inserts one row. `values` must already have the columns' types and have passed the checks.
 pub fn insert_row(
     collection: &Collection,
     values: Vec<Value>,
@@ -598,7 +601,7 @@ pub fn insert_row(
     })
 }
 
-/// The 21000 of a MERGE in which several source rows change one row.
+/// Creates the 21000 error for a `MERGE` in which several source rows change the same row.
 pub fn merged_twice() -> Failure {
     Failure::new(
         SqlState::CardinalityViolation,
@@ -607,7 +610,7 @@ pub fn merged_twice() -> Failure {
     .with_hint("Ensure that not more than one source row matches any one target row.")
 }
 
-/// The 21000 of an ON CONFLICT DO UPDATE that meets a row again.
+/// Creates the 21000 error for an `ON CONFLICT DO UPDATE` that affects the same row twice.
 pub fn affected_twice() -> Failure {
     Failure::new(
         SqlState::CardinalityViolation,
@@ -618,8 +621,8 @@ pub fn affected_twice() -> Failure {
     )
 }
 
-/// Each key once: a second plain INSERT is 23505, a second DO NOTHING is dropped, a second
-/// DO UPDATE is 21000, of several rewrites of a row the first is kept.
+/// Keeps only the first write of each key. A duplicate fails with 23505 for a plain `INSERT` and with 21000 for `DO
+/// UPDATE`. It is dropped for `DO NOTHING` and for a repeated change of the same row.
 pub fn distinct(collection: &Collection, writes: Vec<RowWrite>) -> Result<Vec<RowWrite>> {
     if writes.len() < 2 {
         return Ok(writes);

@@ -14,8 +14,8 @@ fn add(e: &Expr, wanted: &mut Wanted) {
     wanted.extend(e.columns().into_iter().map(|(id, _)| id));
 }
 
-/// `wanted` and the operator's columns that have effects: these are computed even if they are not read.
-/// Only projections have such columns ([`super::operands`]).
+/// Returns `wanted` plus the operator's columns that have side effects, which are computed even if nothing reads them. Only
+/// projections have such columns ([`super::operands`]).
 pub fn with_effects<'w>(rel: &Rel, wanted: &'w Wanted) -> Cow<'w, Wanted> {
     let mut all = Cow::Borrowed(wanted);
     if let Rel::Project { expressions, .. } = rel {
@@ -26,7 +26,7 @@ pub fn with_effects<'w>(rel: &Rel, wanted: &'w Wanted) -> Cow<'w, Wanted> {
     all
 }
 
-/// What each input of an operator must give so that the operator gives `wanted`.
+/// Returns the columns that each input of an operator must provide, so that the operator can produce `wanted`.
 pub fn of_inputs(rel: &Rel, wanted: &Wanted) -> Vec<Wanted> {
     let wanted = &*with_effects(rel, wanted);
     match rel {
@@ -89,7 +89,7 @@ pub fn of_inputs(rel: &Rel, wanted: &Wanted) -> Vec<Wanted> {
     }
 }
 
-/// What the operators of the plan want of each part, by part.
+/// Returns, for each shared part of the plan, the columns that its readers need.
 pub fn of_parts(graph: &Graph, shown: &Wanted) -> Vec<Wanted> {
     let mut parts = vec![Wanted::new(); graph.parts.len()];
     let mut changed = walk(graph, &graph.root, shown, &mut parts);

@@ -12,7 +12,7 @@ use nodedb_expr::rel::Rel;
 use super::graph::Graph;
 use super::size::Sizes;
 
-/// What is known of a collection's column.
+/// The size estimates for a column of a collection: its number of rows and of distinct values.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Domain {
     pub scan: u32,

@@ -21,7 +21,7 @@ use nodedb_types::{DataType, Failure, Result};
 
 use super::graph::{Columns, Graph, Named, column, extend, filter, join, kept, one_row, visible};
 
-/// Replaces every subquery of the plan.
+/// Replaces every subquery inside the plan's expressions with a join.
 pub(super) fn flatten(graph: &mut Graph) -> Result<()> {
     let root = std::mem::replace(&mut graph.root, one_row());
     let root = Flattener { graph }.rel(root)?;

@@ -14,7 +14,7 @@ use super::size::Sizes;
 
 pub type Columns = Vec<(ColumnId, DataType)>;
 
-/// Columns by id.
+/// A set of columns, as a map from column id to type.
 pub(crate) type Named = BTreeMap<ColumnId, DataType>;
 
 /// Ids that the planner gives lie above those of the binder.
@@ -29,13 +29,14 @@ pub struct Graph {
     next: u32,
 }
 
-/// Rows that several operators read.
+/// A shared subplan. It is computed once, and several operators read its rows.
 #[derive(Debug)]
 pub struct Part {
     pub rel: Rel,
-    /// What it gives, each a column that `rel` shows.
+    /// The output columns of the part. Each is a visible column of `rel`.
     pub columns: Columns,
-    /// Its estimate, once it is final. Without it, `n` parts that each read the one before twice would take `2^n` steps.
+    /// The cached row estimate, set once the part's plan is final. Without this cache, estimating `n` parts that each read
+    /// the previous one twice would take `2^n` steps.
     pub(super) rows: Option<f64>,
 }
 
@@ -50,7 +51,7 @@ impl Graph {
         }
     }
 
-    /// An id that no other column has.
+    /// Allocates a new, unique column id.
     pub(super) fn fresh(&mut self) -> ColumnId {
         self.next += 1;
         ColumnId(self.next)
@@ -60,14 +61,15 @@ impl Graph {
         columns.iter().map(|(_, t)| (self.fresh(), *t)).collect()
     }
 
-    /// Makes a relation a part, with all the columns that it shows. Gives its number.
+    /// Adds a relation as a shared part, with all its visible columns. Returns the number of the part.
     pub(super) fn share(&mut self, rel: Rel) -> usize {
         let (columns, rows) = (visible(&rel), None);
         self.parts.push(Part { rel, columns, rows });
         self.parts.len() - 1
     }
 
-    /// The same for a relation whose conditions and joins are in their final place.
+    /// Adds a relation as a shared part and caches its row estimate. Its conditions and joins must be in their final place.
+    /// Returns the number of the part.
     pub(super) fn share_planned(&mut self, rel: Rel) -> usize {
         let rows = self.size(&rel);
         let part = self.share(rel);
@@ -75,8 +77,8 @@ impl Graph {
         part
     }
 
-    /// A reading of a part under the ids that the part itself uses. Two such readings must not meet
-    /// in one operator.
+    /// Returns an operator that reads a shared part under the part's own column ids. Two of these readers must not feed the
+    /// same operator.
     pub(super) fn read(&self, part: usize) -> Rel {
         Rel::Shared {
             part,
@@ -84,7 +86,8 @@ impl Graph {
         }
     }
 
-    /// Whether a part reads the previous round of a recursion, directly or through other parts.
+    /// Whether a shared part reads the working table (the previous iteration) of a recursive query, directly or through
+    /// other parts.
     pub fn reads_working(&self, part: usize, recursion: &str) -> bool {
         let mut is_seen = vec![false; self.parts.len()];
         let mut pending = vec![&self.parts[part].rel];
@@ -101,7 +104,7 @@ impl Graph {
         false
     }
 
-    /// Columns that a relation refers to and does not make: those of relations around it.
+    /// Returns the outer references of a relation: the columns that it uses but does not produce.
     pub(super) fn free(&self, rel: &Rel) -> Named {
         budget::tick();
         let mut all = Named::new();
@@ -134,8 +137,8 @@ impl Graph {
     }
 }
 
-/// The columns that an operator above may refer to: more than [`Rel::columns`] where a scan tells of
-/// its rows' identity and of what indexes know about them.
+/// Returns the columns of `rel` that an operator above it may refer to. Unlike [`Rel::columns`], this includes a scan's row
+/// identity columns and the columns that its indexes compute.
 pub fn visible(rel: &Rel) -> Columns {
     match rel {
         Rel::Scan(scan) => scan.visible(),
@@ -171,17 +174,17 @@ pub fn visible(rel: &Rel) -> Columns {
     }
 }
 
-/// Columns as expressions.
+/// Returns the expression that refers to a column.
 pub(super) fn column((id, data_type): &(ColumnId, DataType)) -> Expr {
     Expr::column(*id, *data_type)
 }
 
-/// A projection's list that keeps columns.
+/// Returns a projection list that passes `columns` through unchanged.
 pub(super) fn kept(columns: &Columns) -> Vec<(ColumnId, Expr)> {
     columns.iter().map(|c| (c.0, column(c))).collect()
 }
 
-/// One condition for each pair of columns: they are the same, NULL being like NULL.
+/// Returns one `IS NOT DISTINCT FROM` condition for each pair of a left and a right column.
 pub(super) fn same(left: &Columns, right: &Columns) -> Vec<Expr> {
     let pairs = left.iter().zip(right);
     pairs
@@ -198,7 +201,7 @@ pub(super) fn join(kind: JoinKind, left: Rel, right: Rel, on: Vec<Expr>) -> Rel 
     }
 }
 
-/// The relation under conditions; itself when there are none.
+/// Puts a filter with `conditions` on top of `input`. Returns `input` unchanged if there are no conditions.
 pub(super) fn filter(input: Rel, conditions: Vec<Expr>) -> Rel {
     match conditions.is_empty() {
         true => input,
@@ -209,7 +212,7 @@ pub(super) fn filter(input: Rel, conditions: Vec<Expr>) -> Rel {
     }
 }
 
-/// The relation with more columns.
+/// Puts a projection on top of `input` that keeps its columns and adds the computed columns `more`.
 pub(super) fn extend(input: Rel, more: Vec<(ColumnId, Expr)>) -> Rel {
     let mut expressions = kept(&visible(&input));
     expressions.extend(more);

@@ -10,7 +10,8 @@ use nodedb_types::Value;
 
 use super::graph::{Graph, extend, one_row};
 
-/// Rewrites one operator if it is a grouping or a window.
+/// Rewrites a grouping or window operator so that its operands are evaluated once per row, and only for rows that pass
+/// `FILTER`. Other operators are left unchanged.
 pub(super) fn prepare(graph: &mut Graph, rel: &mut Rel) {
     let mut calls: Vec<(&mut Option<Expr>, Vec<&mut Expr>)> = Vec::new();
     match rel {

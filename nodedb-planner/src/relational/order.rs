@@ -14,7 +14,8 @@ use super::graph::{Graph, Named, filter, join, one_row, visible};
 /// A condition, and the numbers of the relations that it refers to.
 type Term = (Expr, BTreeSet<usize>);
 
-/// Joins relations under conditions, each of which refers to several of them.
+/// Chooses the order of the inner joins of `relations`, and returns the join tree. Each condition in `terms` refers to
+/// several of the relations.
 pub(super) fn joins(graph: &Graph, relations: Vec<Rel>, terms: Vec<Expr>) -> Rel {
     let mut owners = BTreeMap::new();
     for (at, relation) in relations.iter().enumerate() {

@@ -14,11 +14,11 @@ use nodedb_types::DataType;
 use super::graph::{Columns, Graph, Named, column, filter, join, kept, one_row, visible};
 use super::unnest::{count_or_zero, is_count};
 
-/// What became of a dependent join.
+/// The outcome of trying to decorrelate a dependent join by pulling up its conditions.
 pub(super) enum Pulled {
-    /// It does not depend any more.
+    /// The decorrelated join. Its right side no longer refers to its left side.
     Done(Rel),
-    /// Not this way; the join as it was.
+    /// Pulling up was not possible. This is the unchanged join.
     Not(Rel),
 }
 

@@ -11,7 +11,7 @@ use crate::access::lookup::{FEW_KEYS, Lookup};
 /// A guess at the rows that a key of a filter matches.
 const ROWS_PER_KEY: f64 = 10.0;
 
-/// A selective key filter that reaches a side of a join.
+/// The estimate for a selective key filter that is pushed down into one side of a join.
 pub struct KeyEstimate {
     /// The estimated number of its keys.
     pub keys: f64,
@@ -19,11 +19,11 @@ pub struct KeyEstimate {
     pub is_looked_up: bool,
 }
 
-/// How a join treats its left and its right side.
+/// The row estimates of a join's two sides, and the choice of its build side.
 pub struct Sides {
-    /// The estimated rows of each.
+    /// The estimated number of rows of the left and of the right side.
     pub rows: [f64; 2],
-    /// The left side is kept in memory, and not the right one.
+    /// Whether the left side is kept in memory (the build side) instead of the right side.
     pub swapped: bool,
 }
 

@@ -37,7 +37,7 @@ impl Graph {
         self.sizes.0.get(&scan.collection.id).copied()
     }
 
-    /// Rows that a relation gives, about; at least one.
+    /// Estimates the number of rows of a relation. The result is at least 1.
     pub fn size(&self, rel: &Rel) -> f64 {
         budget::tick();
         let rows = match rel {
@@ -122,7 +122,7 @@ impl Graph {
 }
 
 impl Graph {
-    /// Rows of an inner join of so many rows under conditions.
+    /// Estimates the number of rows of an inner join whose sides have `left` and `right` rows, under the conditions `on`.
     pub(super) fn joined<'e>(
         &self,
         left: f64,

@@ -29,7 +29,7 @@ use super::graph::{
 };
 use super::pull::{self, Pulled};
 
-/// Rewrites every dependent join of the plan.
+/// Decorrelates the plan: turns every dependent join into an ordinary join.
 pub(super) fn unnest(graph: &mut Graph) -> Result<()> {
     // Parts that flattening made lie below joins of the tree; those made here are done already.
     for part in 0..graph.parts.len() {
@@ -714,7 +714,7 @@ pub(super) fn is_count(kind: AggregateKind) -> bool {
     kind.is_count()
 }
 
-/// A count that is NULL because there was nothing to count.
+/// Returns `COALESCE(value, 0)`, for a count that is NULL when there were no rows to count.
 pub(super) fn count_or_zero(value: &(ColumnId, DataType)) -> Expr {
     let zero = Expr::Constant(Value::Int8(0), DataType::Int8);
     Expr::Coalesce(vec![column(value), zero], DataType::Int8)

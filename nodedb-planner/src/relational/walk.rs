@@ -27,7 +27,8 @@ fn is_open(walk: &Walk) -> bool {
     walk.seeds.is_empty()
 }
 
-/// Lets the walks rely on foreign keys. Only for a statement in whose snapshot these hold.
+/// Removes from graph walks the vertex lookups that foreign keys make redundant. Call it only if the foreign keys hold in
+/// the statement's snapshot.
 pub(super) fn drop_vertex_checks(graph: &mut Graph) {
     fn drop_in(rel: &mut Rel) {
         if let Rel::Walk(walk) = rel {
@@ -40,7 +41,8 @@ pub(super) fn drop_vertex_checks(graph: &mut Graph) {
     parts.chain([&mut graph.root]).for_each(drop_in);
 }
 
-/// If one of these relations is a projection over a walk, their product with that projection on top.
+/// Looks among `relations` for a projection over a graph walk. If there is one, returns the cross product of the relations
+/// with that projection moved on top.
 pub(super) fn lift_projection(relations: &mut Vec<Rel>) -> Option<Rel> {
     // A view of vertices stays below the walks that start from its columns.
     let is_end = |at: usize| {
@@ -100,7 +102,7 @@ struct Candidate {
     rows_in_all: f64,
 }
 
-/// Gives each walk among the relations of inner joins its seeds, and joins it with them.
+/// Chooses the start vertices (seeds) of each graph walk among the inputs of an inner join, and joins the walk with them.
 pub(super) fn seed(graph: &mut Graph, mut relations: Vec<Rel>, terms: &mut Vec<Expr>) -> Vec<Rel> {
     let open = |rel: &mut Rel| walk_of(rel).is_some_and(|walk| is_open(walk));
     let mut walks: Vec<Rel> = relations.extract_if(.., open).collect();
@@ -248,7 +250,7 @@ fn has_end(rel: &Rel, end: &WalkEnd) -> bool {
     columns.all(|(id, _)| shows(rel, id))
 }
 
-/// Removes the joins that only confirm that the end of a walk exists, where it must.
+/// Removes the joins that only check that the end vertex of a graph walk exists, where it is known to exist.
 pub(super) fn drop_end_joins(graph: &mut Graph) {
     let parts = graph.parts.iter_mut().map(|part| &mut part.rel);
     for rel in parts.chain([&mut graph.root]).filter(|rel| rel.has_walk()) {

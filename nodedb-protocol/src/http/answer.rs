@@ -10,8 +10,8 @@ use nodedb_control::session::{Session, access_token};
 use nodedb_control::shutdown::{Stage, stopping};
 use nodedb_sql::statement::transaction::Modes;
 
-/// Runs a query and sends its reply. A list is one transaction, unless the session is in one already.
-/// When the client goes away, the statement stops.
+/// Runs the statements of a request and sends the reply. A list of statements runs as one transaction, unless the session
+/// is already in one. If the client disconnects, the running statement stops.
 pub(super) async fn answer(session: &mut Session, query: &Query, mut body: Body) {
     if query.is_read_only {
         session.confine();
@@ -66,7 +66,8 @@ async fn run(
     Ok(())
 }
 
-/// Writes what the statements give.
+/// Runs the statements of a request and writes their results to `body`. For a list of statements, `at` is set to the number
+/// of the current one, starting at 1.
 pub(super) async fn write(
     session: &mut Session,
     query: &Query,

@@ -20,7 +20,7 @@ use super::{DATABASE_HEADER, Server, failed, problem, routes, sessions};
 use crate::admission::Admission;
 use crate::login::{self, Admitted, Credentials, Demand};
 
-/// What a client has shown.
+/// The method by which a client has authenticated.
 #[derive(Clone, Copy)]
 pub(super) enum How {
     Nothing,
@@ -42,7 +42,8 @@ impl How {
     }
 }
 
-/// Gives the handlers behind it the role, the [`Admitted`] login, and [`How`] it was shown.
+/// Middleware that authenticates a request. It passes the role, the [`Admitted`] login and the authentication method
+/// ([`How`]) on to the handlers.
 pub(super) async fn authenticate(
     State(server): State<Server>,
     ConnectInfo(origin): ConnectInfo<Origin>,
@@ -160,7 +161,7 @@ async fn admit(
     Ok((login, how))
 }
 
-/// 401. `offers_basic`: that challenge makes a browser show its own dialog.
+/// Creates a 401 response. `offers_basic` adds the `Basic` challenge, which makes a browser show its own login dialog.
 pub(super) fn unauthorized(failure: &Failure, offers_basic: bool) -> Response {
     let mut response = problem(StatusCode::UNAUTHORIZED, failure);
     for wanted in &CHALLENGES[usize::from(!offers_basic)..] {

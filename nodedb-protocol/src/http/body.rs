@@ -38,7 +38,8 @@ pub enum Shape {
 }
 
 impl Shape {
-    /// The shape that the client likes best, the first of several; `None` when it accepts none.
+    /// Chooses the reply format that the `Accept` headers prefer; the first one wins a tie. Returns `None` if the client
+    /// accepts no supported format.
     pub fn of(headers: &HeaderMap) -> Option<Shape> {
         let mut best: Option<(f32, Shape)> = None;
         let mut is_open = true;
@@ -79,7 +80,7 @@ impl Shape {
         }
     }
 
-    /// Whether it holds the rows of one statement and nothing else.
+    /// Whether the format is CSV or Arrow, which hold only the rows of one statement.
     pub fn is_table(self) -> bool {
         matches!(self, Shape::Csv | Shape::Arrow)
     }
@@ -92,15 +93,15 @@ pub fn columns_json(columns: &[ResultColumn]) -> Json {
         .collect()
 }
 
-/// The body of a reply: what is not sent yet, and the way to the client.
+/// The body of an HTTP reply under construction: the unsent text, and the channel to the client.
 pub struct Body {
     pub shape: Shape,
     pub text: String,
-    /// Rows so far.
+    /// The number of rows written so far.
     pub rows: u64,
-    /// The longest document.
+    /// The maximum size of a buffered JSON reply, in bytes.
     pub most: usize,
-    /// The reply is stored, for the case that its request comes again.
+    /// Whether the reply is stored, so that a repeated request with the same `Idempotency-Key` gets it again.
     pub is_kept: bool,
     pub int8_as_string: bool,
     /// The memory of `text`.
@@ -110,14 +111,14 @@ pub struct Body {
     begun: Option<oneshot::Sender<Begun>>,
 }
 
-/// Why a request has failed, and which statement of a list it was, from 1.
+/// The error of a failed request. For a list of statements it includes the number of the failed one, starting at 1.
 #[derive(Debug)]
 pub struct Refusal {
     pub failure: Failure,
     pub statement: Option<usize>,
-    /// Unless it follows from the failure.
+    /// The HTTP status of the reply. If `None`, the status is derived from the failure.
     pub status: Option<StatusCode>,
-    /// Those that were raised before the failure.
+    /// The notices that were raised before the failure.
     notices: Option<Box<Json>>,
 }
 
@@ -157,7 +158,7 @@ impl Refusal {
     }
 }
 
-/// What a worker sends back first: that the reply begins, or a failure.
+/// The first message from the worker that runs a request: `Ok` if the reply begins, or the reason why the request failed.
 pub type Begun = std::result::Result<(), Refusal>;
 
 impl Body {
@@ -180,7 +181,7 @@ impl Body {
         }
     }
 
-    /// Writes what a statement gives. Of a document nothing is sent before it is whole.
+    /// Writes the result of a statement as JSON or NDJSON. A JSON document is buffered until it is complete.
     pub async fn result(&mut self, execution: &mut Execution, notices: &Notices) -> Result<()> {
         let columns = execution.columns.clone().unwrap_or_else(|| [].into());
         let names = columns_json(&columns);
@@ -232,7 +233,8 @@ impl Body {
         Ok(())
     }
 
-    /// The same as CSV or Arrow. The reply begins with its first full piece, so an early failure still decides the status.
+    /// Writes the result of a statement as CSV or Arrow. The reply begins only when the first chunk is full, so an early
+    /// failure still sets the HTTP status.
     pub async fn table(&mut self, execution: &mut Execution, style: &Style) -> Result<()> {
         let columns = execution.columns.clone().unwrap_or_default();
         let mut writer = match self.shape {
@@ -283,14 +285,14 @@ impl Body {
         }
     }
 
-    /// The client has gone.
+    /// Returns a future that completes when the client has disconnected.
     pub fn closed(&self) -> impl Future<Output = ()> + 'static {
         let pieces = self.pieces.clone();
         async move { pieces.closed().await }
     }
 
-    /// Sends the last of it. Before anything was sent a failure decides the status; later it is a line.
-    /// A table ends with an empty piece, unless it has failed.
+    /// Finishes the reply. If nothing has been sent yet, a failure sets the HTTP status; later it becomes an `error` line.
+    /// A CSV or Arrow reply ends with an empty chunk, unless it has failed.
     pub async fn end(mut self, ended: std::result::Result<(), Refusal>) {
         if let Err(refusal) = ended {
             if let Some(begun) = self.begun.take() {

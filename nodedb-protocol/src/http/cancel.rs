@@ -26,7 +26,8 @@ const NAME_BYTES_MAX: usize = 128;
 
 type Key = (RoleId, String);
 
-/// The running requests that have a name. Each has a connection, which bounds their number.
+/// The running requests that have a `Query-Id`, so that they can be cancelled. Each occupies a connection, which bounds
+/// their number.
 #[derive(Default)]
 pub(super) struct Queries(Mutex<HashMap<Key, Arc<Wish>>>);
 
@@ -36,7 +37,7 @@ struct Wish {
     waker: AtomicWaker,
 }
 
-/// A request's name, if it has one, until this is dropped.
+/// The registration of a request's `Query-Id`, if it has one. Dropping it frees the id.
 #[derive(Default)]
 pub struct Named(Option<(Arc<Queries>, Key, Arc<Wish>)>);
 
@@ -59,7 +60,8 @@ impl Queries {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Fails with 22023 for a malformed name, and 42710 for one that is in use.
+    /// Registers a request under its `Query-Id` header, if it has one. Fails with 22023 for a malformed id, and with 42710
+    /// for one that is in use.
     pub(super) fn enter(self: &Arc<Self>, role: RoleId, headers: &HeaderMap) -> Result<Named> {
         let Some(name) = headers.get(HEADER) else {
             return Ok(Named(None));

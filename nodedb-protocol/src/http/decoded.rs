@@ -15,7 +15,7 @@ const VALUE_BYTES: usize = 2 * size_of::<serde_json::Value>();
 /// The first allocation of an array or object has room for several values.
 const CONTAINER_BYTES: usize = 3 * VALUE_BYTES;
 
-/// Keeps a body, and the values that are decoded from it, counted in the share of a role.
+/// A memory reservation for a request body and the values decoded from it. It is charged to a role's share.
 pub struct BodyMemory {
     _body: Bytes,
     values: Counted,
@@ -37,12 +37,13 @@ impl BodyMemory {
         }
     }
 
-    /// Counts all values of a JSON text. Fails with 53200.
+    /// Reserves memory for all values that a JSON text decodes to. Fails with 53200 at the limit.
     pub fn count(&mut self, json: &[u8]) -> Result<()> {
         self.count_levels(json, usize::MAX)
     }
 
-    /// Counts the values in the outer `levels` of a JSON text, whose inner levels stay text. Fails with 53200.
+    /// Reserves memory for the values in the outer `levels` of a JSON text; deeper levels stay undecoded. Fails with 53200
+    /// at the limit.
     pub fn count_levels(&mut self, json: &[u8], levels: usize) -> Result<()> {
         self.values_bytes += decoded_bytes(json, levels);
         self.values.resize(self.values_bytes)

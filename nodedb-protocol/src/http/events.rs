@@ -35,7 +35,7 @@ const HEARTBEAT: Duration = Duration::from_secs(15);
 /// Pieces that wait for a slow client: one, since many readers may be slow at a time.
 const WAITING: usize = 1;
 
-/// The change streams, by name, and where their events are.
+/// Handles `GET /v1/streams`: lists the change streams by name, each with the location of its events.
 pub(super) async fn list(
     State(server): State<Server>,
     Extension(login): Extension<Admitted>,

@@ -9,11 +9,11 @@ use flate2::read::MultiGzDecoder;
 pub enum GzipError {
     /// It is not gzip, or it is cut off or damaged.
     Damaged,
-    /// It holds more than the limit.
+    /// The decompressed body exceeds the size limit.
     TooLong,
 }
 
-/// The contents of a body; `most`: so many bytes at most.
+/// Decompresses a gzip body. Fails if the result is longer than `most` bytes.
 pub fn gunzip(bytes: &[u8], most: usize) -> Result<Vec<u8>, GzipError> {
     let mut out = Vec::new();
     let mut contents = MultiGzDecoder::new(bytes).take(most as u64 + 1);

@@ -39,7 +39,7 @@ pub(super) async fn ping() -> Response {
     StatusCode::NO_CONTENT.into_response()
 }
 
-/// The parameters of an address, decoded.
+/// Splits the query string of a URL into decoded pairs of name and value.
 pub(super) fn parameters(query: &str) -> Vec<(String, String)> {
     let pairs = query.split('&').filter(|pair| !pair.is_empty());
     let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
@@ -173,7 +173,8 @@ fn partial(written: &Written) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message)
 }
 
-/// Gives failures of these addresses the forms of InfluxDB, wherever they come from.
+/// Middleware that converts all errors of the InfluxDB write endpoints into InfluxDB's error formats, whichever layer
+/// raised them.
 pub(super) async fn as_influx(request: Request, next: Next) -> Response {
     let is_first = request.uri().path() == VERSION_1;
     let is_second = request.uri().path() == VERSION_2;

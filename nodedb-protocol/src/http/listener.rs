@@ -36,7 +36,7 @@ use nodedb_types::limits::HTTP_HEAD_BYTES_MAX;
 /// How long a client may take for the head of a request, and be silent between two requests.
 const HEAD_MAX: Duration = Duration::from_secs(60);
 
-/// The user that the certificate of a connection's client names.
+/// The user name in the client's TLS certificate, if there is one.
 #[derive(Clone)]
 pub(super) struct Certified(pub Option<Arc<str>>);
 
@@ -47,18 +47,20 @@ const REQUEST_START_BYTES: usize = "HEAD /healthz ".len();
 /// Relayed connections that wait for the listener. More are closed.
 const RELAYED_MAX: usize = 1024;
 
-/// Which requests a connection may make here.
+/// The requests that this node accepts on a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
     All,
-    /// One request for [`NODE_PATHS`]: this node does not lead.
+    /// The connection may make only one request, for one of [`NODE_PATHS`], because this node is not the leader.
     Node,
-    /// All others: the client has connected to the follower at this address.
+    /// A follower relays the connection, which may request anything except [`NODE_PATHS`]. The address is the follower's,
+    /// to which the client connected.
     Relayed(SocketAddr),
 }
 
 impl Scope {
-    /// The address that the client has connected to. `own`: that of this node's listener.
+    /// Returns the address that the client connected to: the follower's for a relayed connection, and otherwise `own`, the
+    /// address of this node's listener.
     pub(super) fn address(self, own: SocketAddr) -> SocketAddr {
         match self {
             Scope::Relayed(follower) => follower,

@@ -15,7 +15,7 @@ use nodedb_types::Result;
 /// Upper bounds of the classes of `CoreReport::turns_cpu` and of `Polls`, in seconds.
 const TURN_BOUNDS: [&str; 5] = ["0.0001", "0.00025", "0.0005", "0.001", "0.002"];
 
-/// The node's counters and each core's report.
+/// Renders the node's counters and each core's statistics in Prometheus' text format.
 pub async fn text(worker: &Worker) -> Result<String> {
     let mut out = String::new();
     let node = &worker.node;

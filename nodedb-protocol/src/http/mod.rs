@@ -93,8 +93,8 @@ struct Server {
     origins: Origins,
 }
 
-/// Serves until the node stops and every request has its answer. `replies_kept`: how long replies are
-/// kept for requests that come again.
+/// Serves HTTP until the node stops and all running requests are answered. `replies_kept` is how long the reply to a
+/// request with an `Idempotency-Key` is stored.
 pub async fn serve(
     listener: TcpListener,
     pool: Pool,
@@ -447,8 +447,9 @@ fn pieces(
     })
 }
 
-/// The same for a format that cannot hold an error. An empty piece ends it. Without one the connection is broken off, so
-/// that the client does not take a part for the whole.
+/// Streams a channel's chunks as the body of a reply whose format cannot hold an error. An empty chunk marks the end. If
+/// the channel closes without one, the connection is aborted, so that the client does not mistake a partial reply for a
+/// complete one.
 fn whole(pieces: mpsc::Receiver<Bytes>) -> impl futures::Stream<Item = std::io::Result<Bytes>> {
     futures::stream::try_unfold(pieces, |mut pieces| async move {
         let piece = pieces.recv().await.ok_or(std::io::ErrorKind::Interrupted)?;

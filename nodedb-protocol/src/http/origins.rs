@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 /// Seconds for which a browser may keep the answer to a preflight request.
 const PREFLIGHT_SECONDS: &str = "600";
 
-/// Origins as browsers send them, such as `https://app.example.com`.
+/// The origins that CORS allows, in the form that browsers send, such as `https://app.example.com`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Origins(Arc<[String]>);
 
@@ -51,7 +51,8 @@ impl Origins {
     }
 }
 
-/// Answers the preflight requests of allowed origins, which carry no credentials, and lets their pages read all replies.
+/// CORS middleware. For an allowed origin, it answers preflight requests, which carry no credentials, and lets the origin's
+/// pages read all replies.
 pub(super) async fn share(
     State(origins): State<Origins>,
     request: Request,

@@ -21,8 +21,8 @@ use crate::shared::Listening;
 /// How often the credentials of a request are checked again while its body arrives.
 const LOGIN_CHECK: Duration = Duration::from_secs(1);
 
-/// A whole body. Fails with 54000 if it is too long, 53200 without memory, 08P01 if the client stops sending, and 28000
-/// if its credentials were revoked meanwhile.
+/// The complete body of a request, or the error from reading it: 54000 if it is too long, 53200 if memory is short, 08P01
+/// if the client stops sending, and 28000 if the client's credentials were revoked meanwhile.
 pub(super) struct Received(pub Result<Bytes>);
 
 impl FromRequest<Server> for Received {
@@ -45,8 +45,8 @@ pub(super) fn media_type(headers: &HeaderMap) -> String {
     kind.unwrap_or_default().trim().to_ascii_lowercase()
 }
 
-/// A JSON body of at most so many bytes. It must be declared as that, which the form of another site cannot do.
-/// The caller keeps the [`BodyMemory`] as long as it has values of the body.
+/// Reads and decodes a JSON body of at most `bytes_max` bytes. Its `Content-Type` must be `application/json`, which a
+/// cross-site HTML form cannot send. The caller must keep the [`BodyMemory`] for as long as it holds the decoded values.
 pub(super) async fn json<T: DeserializeOwned>(
     request: Request,
     server: &Server,

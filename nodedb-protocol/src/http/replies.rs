@@ -33,7 +33,7 @@ use nodedb_control::session::Session;
 use nodedb_control::shutdown::{Stage, stopping};
 use nodedb_sql::statement::transaction::Modes;
 
-/// Names the key of a request.
+/// The name of the HTTP header that carries a request's idempotency key.
 pub(super) const HEADER: &str = "idempotency-key";
 
 /// Rows that are deleted at a time.
@@ -42,7 +42,7 @@ const CLEANED_AT_A_TIME: u64 = 512;
 /// Where `created_ms` stands.
 const CREATED: usize = 1;
 
-/// What a client has named its request by.
+/// The `Idempotency-Key` of a request, which identifies its stored reply.
 pub(super) struct Key {
     name: Value,
     /// A hash of the request's body.
@@ -52,8 +52,8 @@ pub(super) struct Key {
 }
 
 impl Key {
-    /// 22023 for a name that is empty, too long, or not of visible characters.
-    /// `role`: who asks; nobody gets a reply that was for somebody else.
+    /// Parses an `Idempotency-Key` header. Fails with 22023 if it is empty, too long or not printable ASCII. The key
+    /// includes `role`, so that no role gets a reply that was stored for another.
     pub(super) fn read(header: &[u8], role: RoleId, body: &[u8], kept: Duration) -> Result<Key> {
         let name = std::str::from_utf8(header).ok();
         let name = name.filter(|n| !n.is_empty() && n.len() <= REPLY_KEY_BYTES_MAX);
@@ -103,7 +103,8 @@ fn oldest_ms(worker: &Worker, kept: Duration) -> i64 {
     now_ms(worker).saturating_sub(kept.as_millis() as i64)
 }
 
-/// Runs a query whose reply is kept, or gives the reply that is there.
+/// Answers a request that has an `Idempotency-Key`. Sends the stored reply if there is one, and otherwise runs the query
+/// and stores its reply.
 pub(super) async fn answer(session: &mut Session, query: &Query, key: &Key, mut body: Body) {
     let node = session.worker.node.clone();
     let mut statement = None;

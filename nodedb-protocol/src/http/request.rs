@@ -26,29 +26,29 @@ use super::decoded::BodyMemory;
 use crate::buffers::Buffers;
 use crate::client_schema::ClientSchema;
 
-/// One statement.
+/// One statement of a request: its SQL text and its parameters.
 #[derive(Debug, Default)]
 pub struct Text {
     pub sql: String,
     pub params: Params,
 }
 
-/// The parameters as they were written, so that numbers keep all digits.
+/// The parameters of a statement as raw JSON, so that numbers keep all their digits.
 pub type Params = Vec<Box<RawValue>>;
 
-/// A request: a statement, or a list of them that takes effect as a whole.
+/// A decoded query request: one statement, or a list of statements that takes effect atomically.
 #[derive(Debug, Default)]
 pub struct Query {
     pub statements: Vec<Text>,
     pub is_list: bool,
     pub timeout_ms: Option<u64>,
-    /// For clients whose numbers are doubles.
+    /// Whether `int8` values are sent as JSON strings, for clients whose numbers are doubles.
     pub int8_as_string: bool,
-    /// Its session can only read, see [`Session::confine`].
+    /// Whether the request's session is restricted to reading. See [`Session::confine`].
     pub is_read_only: bool,
-    /// What the client was generated for.
+    /// The schema that the client was generated for. It is checked against the catalog before the statements run.
     pub schema: Option<ClientSchema>,
-    /// From the headers: its `Query-Id`, and the parent of its spans.
+    /// The registration of the request's `Query-Id` header, by which it can be cancelled.
     pub named: Named,
     pub trace: Option<SpanContext>,
     _memory: Option<BodyMemory>,
@@ -74,7 +74,7 @@ const HINT: &str = "Send {\"sql\": \"…\", \"params\": […], \"timeout_ms\": n
                     {\"sql\", \"params\"} as \"statements\".";
 
 impl Query {
-    /// Reads a request's body. `address`: the part of the address behind `?`.
+    /// Decodes the body of a query request. `address` is the query string of the URL, the part after `?`.
     pub fn read(
         headers: &HeaderMap,
         address: Option<&str>,
@@ -131,7 +131,7 @@ impl Text {
         }
     }
 
-    /// The statement and the values of its parameters; `None` for an empty text.
+    /// Prepares the statement, and returns it with its parameter values. `None` if the SQL text is empty.
     pub async fn prepare(&self, session: &Session) -> Result<Option<(Rc<Prepared>, Arc<[Value]>)>> {
         let hints = vec![None; self.params.len()];
         let Some(prepared) = session.prepare_client_text(&self.sql, &hints).await? else {

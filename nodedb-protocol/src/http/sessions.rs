@@ -122,7 +122,8 @@ impl Sessions {
         Some(entry.login.clone())
     }
 
-    /// The same with the role as it is now. Fails with 28000 if there is no such session, or if it has ended.
+    /// Returns the login of a request's session, with the current definition of its role. Fails with 28000 if there is no
+    /// such session, or if it has ended.
     pub(super) fn resume(
         &self,
         node: &Node,
@@ -166,7 +167,8 @@ fn described(node: &Node, login: &Admitted, how: How) -> Json {
     json
 }
 
-/// Says who the client is. That nobody has logged in is no error.
+/// Handles `GET /v1/session`: reports as which user the client is logged in. Without a login the user is `null`, which is
+/// not an error.
 pub(super) async fn show(State(server): State<Server>, request: Request) -> Response {
     let known = request.extensions();
     let json = match known.get::<Admitted>().zip(known.get::<How>()) {

@@ -19,7 +19,7 @@ use nodedb_types::{DataType, Failure, Result, Value};
 use crate::pgwire::value::shown;
 
 const TEXT: DataType = DataType::Text(None);
-/// Rows that are encoded at a time, so that the other sessions of the worker get their turn.
+/// The number of rows that are encoded in one step, so that the worker's other sessions can run in between.
 pub(super) const ROWS_AT_A_TIME: usize = 2048;
 
 pub(super) struct TableWriter {
@@ -89,7 +89,7 @@ impl TableWriter {
         }
     }
 
-    /// What is written and not taken yet.
+    /// Returns the buffer of encoded output that the caller has not taken yet.
     pub(super) fn written(&mut self) -> &mut Vec<u8> {
         match &mut self.format {
             Format::Csv(.., out) => out,
@@ -123,7 +123,8 @@ pub fn standard_field(name: &str, data_type: DataType) -> Field {
     Field::new(name, arrow, true).with_metadata(extension.into_iter().chain([own]).collect())
 }
 
-/// A column in the layout of its [`standard_field`]. Fails with 0A000 for a numeric NaN and for several dimensions.
+/// Converts a column to the Arrow type of its [`standard_field`]. Fails with 0A000 for a numeric NaN and for a
+/// multidimensional array.
 pub fn standard_array(array: &ArrayRef, data_type: DataType) -> Result<ArrayRef> {
     let values = (0..array.len()).map(|row| arrow_map::value_at(array, row, &data_type));
     let DataType::Array(element) = data_type else {

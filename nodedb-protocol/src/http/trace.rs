@@ -14,7 +14,8 @@ use super::Server;
 
 const HEADER: &str = "traceparent";
 
-/// The parent of a request's statements. A malformed header is ignored, as W3C Trace Context demands.
+/// Reads the parent span for a request's statements from its headers. A malformed header is ignored, as W3C Trace Context
+/// requires.
 pub(super) fn parent(headers: &HeaderMap) -> Option<SpanContext> {
     SpanContext::read(headers.get(HEADER)?.to_str().ok()?)
 }

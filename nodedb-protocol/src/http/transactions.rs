@@ -34,7 +34,7 @@ use nodedb_control::session::Session;
 use nodedb_control::shutdown::{Stage, stopping};
 use nodedb_sql::statement::transaction::Modes;
 
-/// Names the transaction of a request.
+/// The name of the HTTP header that carries the token of a request's transaction.
 pub(super) const HEADER: &str = "transaction";
 
 /// How long a transaction may be idle, unless its session says it.
@@ -152,7 +152,8 @@ impl Transactions {
     }
 }
 
-/// Why a request was not answered that was handed to a transaction.
+/// Returns the error for a request that its transaction never answered: either the node is stopping, or the transaction no
+/// longer exists.
 pub(super) fn ended(server: &Server) -> Failure {
     match server.node.shutdown.has_begun() {
         true => stopping(),

@@ -30,13 +30,13 @@ pub enum Field<'a> {
     Text(Cow<'a, str>),
 }
 
-/// A line. Names come in the order in which they were written.
+/// One parsed line of line protocol. Its tags and fields are in the order in which they were written.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Point<'a> {
     pub measurement: Cow<'a, str>,
     pub tags: Vec<(Cow<'a, str>, Cow<'a, str>)>,
     pub fields: Vec<(Cow<'a, str>, Field<'a>)>,
-    /// In the unit of the request.
+    /// The point's timestamp, if it has one, in the precision of the request.
     pub time: Option<i64>,
 }
 
@@ -46,7 +46,8 @@ impl Point<'_> {
         self.tags.len() + self.fields.len()
     }
 
-    /// The work for this point, in lines of ordinary width. Each of its names is compared with many others.
+    /// Estimates the work of processing this point, where a line of ordinary width counts 1. It grows quadratically with
+    /// the width, because each name is compared with many others.
     pub fn cost(&self) -> u64 {
         1 + (self.width() as u64 / 16).pow(2)
     }
@@ -55,12 +56,12 @@ impl Point<'_> {
 /// Why a line cannot be read.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SyntaxError {
-    /// From 1.
+    /// The column of the error in its line, starting at 1.
     pub column: usize,
     pub message: String,
 }
 
-/// The lines of a text.
+/// A parser that reads the points of a line protocol text, one line at a time.
 pub struct Lines<'a> {
     text: &'a str,
     at: usize,
@@ -134,7 +135,8 @@ impl<'a> Lines<'a> {
         self.line + self.feeds
     }
 
-    /// Passes over that line, which the caller has read: so many bytes, with no line feed before the last one.
+    /// Skips the next line, which the caller has already parsed. The line is `bytes` bytes long, and only its last byte may
+    /// be a line feed.
     pub fn pass(&mut self, bytes: usize) {
         (self.line, self.feeds) = (self.next_line(), 1);
         self.begin = self.at;
@@ -394,8 +396,8 @@ impl<'a> Lines<'a> {
     }
 }
 
-/// The length of the lines at the beginning of a text that are there as a whole: a line feed within the text of a field
-/// ends no line.
+/// Returns the length in bytes of the complete lines at the start of `text`. A line feed inside a string field does not end
+/// a line.
 pub fn complete(text: &[u8]) -> usize {
     let (mut end, mut at) = (0, 0);
     let (mut is_comment, mut has_fields) = (text.first() == Some(&b'#'), false);

@@ -88,7 +88,8 @@ async fn find_missing(session: &Session, target: &Target, text: &str) -> Result<
     Ok(all)
 }
 
-/// Creates what the points of a text need and what does not exist. What cannot be created is noted with the reason.
+/// Creates the missing tables and columns that the points in `text` need. Those that cannot be created are recorded in
+/// `unmade`, with the reason.
 pub(super) async fn missing(
     session: &mut Session,
     target: &Target,

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 pub type PointId = [u8; 16];
 
-/// Hashes the tags of points that have the same names in the same order.
+/// Hashes the tags of points into point ids. It serves all points that have the same tag names in the same order.
 #[derive(Default)]
 pub struct TagSet {
     /// Each name with its place in the line, sorted.

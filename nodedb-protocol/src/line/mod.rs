@@ -43,14 +43,14 @@ const ATTEMPTS_MAX: usize = 20;
 /// Lines that are named in an answer. All are counted.
 const SHOWN_MAX: usize = 100;
 
-/// Microseconds of a unit of time; `None` for nanoseconds.
+/// The unit of a request's timestamps, as microseconds per unit. `None` means nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Precision(Option<i64>);
 
 impl Precision {
     pub const NANOSECONDS: Precision = Precision(None);
 
-    /// As both versions of the HTTP interface write it.
+    /// Parses a precision such as `ns`, `ms` or `s`, in the spellings of both versions of InfluxDB's HTTP API.
     pub fn named(name: &str) -> Option<Precision> {
         Some(Precision(match name {
             "" | "n" | "ns" => None,
@@ -87,14 +87,14 @@ enum Mode {
     Merge,
 }
 
-/// Where points go, and how their times are meant.
+/// The schema into which points are written, and the precision of their timestamps.
 pub struct Target {
     pub schema: String,
     pub precision: Precision,
 }
 
 impl Target {
-    /// For the name of a database or a bucket, which is a schema here.
+    /// Creates the target for an InfluxDB database or bucket name, which names a schema in NodeDB.
     pub fn new(database: &str, precision: Precision) -> Target {
         let schema = match database {
             "" | DEFAULT_DATABASE => PUBLIC,
@@ -107,19 +107,19 @@ impl Target {
     }
 }
 
-/// A line that has not become a row.
+/// A line that was rejected, with the reason.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Refused {
-    /// From 1.
+    /// The number of the line, starting at 1.
     pub line: u64,
     pub reason: String,
 }
 
-/// What became of a text.
+/// The outcome of writing a line protocol text, including the lines that were rejected.
 #[derive(Debug, Default, PartialEq)]
 pub struct Written {
     pub rows: u64,
-    /// The first of the lines that were left out.
+    /// The first few rejected lines.
     pub refused: Vec<Refused>,
     pub refused_count: u64,
 }
@@ -132,7 +132,7 @@ impl Written {
         }
     }
 
-    /// The lines that were left out, with their reasons.
+    /// Formats a message that lists the rejected lines with their reasons.
     pub fn complaint(&self) -> String {
         let shown = self.refused.iter();
         let shown = shown.map(|refused| format!("line {}: {}", refused.line, refused.reason));
@@ -147,7 +147,8 @@ impl Written {
 /// Why tables and columns could not be created: by measurement, and by the column where one is meant.
 type Unmade = HashMap<(String, Option<String>), Failure>;
 
-/// Writes the points of a text. Fails when none of them has been written, for a reason that is not in a line.
+/// Writes the points of a line protocol text. Bad lines are reported in the result. Any other problem fails the call, and
+/// then no point has been written.
 pub async fn write(session: &mut Session, target: &Target, text: &[u8]) -> Result<Written> {
     if session.catalog().schema(&target.schema).is_none() {
         let message = format!("database not found: \"{}\"", target.schema);

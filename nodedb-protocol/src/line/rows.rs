@@ -112,7 +112,7 @@ impl From<Failure> for Unfit {
     }
 }
 
-/// Writes all points in the session's transaction; `None` when something has to be created first.
+/// Writes all points of `text` in the session's transaction. Returns `None` if a table or a column has to be created first.
 pub(super) async fn write(
     session: &mut Session,
     target: &Target,

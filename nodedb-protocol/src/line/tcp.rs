@@ -34,7 +34,7 @@ const READ_BYTES: usize = 64 << 10;
 /// How long a batch waits for more lines.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Serves one client until it goes or the node stops.
+/// Serves one line protocol client until it disconnects or the node stops.
 pub async fn serve(stream: Stream, worker: Rc<Worker>) {
     let client = stream.client();
     let idle = Cell::new(true);

@@ -14,7 +14,8 @@ pub enum Plain<'a> {
     Bool(bool),
 }
 
-/// What a line has beside its values.
+/// The fixed text of a line: its measurement, its tag and field names, and the separators. Lines that differ only in their
+/// values share it.
 #[derive(Debug)]
 pub struct Template {
     /// The text before each value, from the end of the value before it: `cpu,host=`, ` load=`, `,idle=`.
@@ -22,17 +23,17 @@ pub struct Template {
     tags: usize,
 }
 
-/// A line that was read.
+/// The length and the timestamp of a line that was read with a [`Template`].
 #[derive(Debug, PartialEq)]
 pub struct Line {
-    /// With its line feed.
+    /// The length of the line in bytes, including its line feed.
     pub bytes: usize,
-    /// In the unit of the request.
+    /// The line's timestamp, if it has one, in the precision of the request.
     pub time: Option<i64>,
 }
 
 impl Template {
-    /// Of a point that was decoded; `None` when one of its names needs escapes.
+    /// Creates a template from a decoded point. Returns `None` if one of its names needs escapes.
     pub fn of(point: &Point<'_>) -> Option<Template> {
         let is_plain = |name: &str| !name.bytes().any(|byte| OF_NAME[usize::from(byte)]);
         let names = point.tags.iter().map(|(name, _)| name);
@@ -51,7 +52,8 @@ impl Template {
         Some(Template { before, tags })
     }
 
-    /// Reads the line that a text begins with. `values` gets those of the tags, then those of the fields.
+    /// Reads the first line of `text`, or returns `None` if it does not match the template. `values` receives the tag
+    /// values, then the field values.
     pub fn read<'a>(&self, text: &'a str, values: &mut Vec<Plain<'a>>) -> Option<Line> {
         values.clear();
         let (bytes, mut at) = (text.as_bytes(), 0);

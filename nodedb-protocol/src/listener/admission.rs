@@ -30,7 +30,8 @@ pub struct Connections {
     known: Shares,
 }
 
-/// What a connection counts as. Clones share it. The default counts as nothing, as for the process that embeds the node.
+/// The slot that a connection holds in the node's connection limits. Clones share the slot. The default value holds none,
+/// as for the process that embeds the node.
 #[derive(Clone, Default)]
 pub struct Admission(Arc<Mutex<State>>);
 
@@ -49,13 +50,14 @@ fn capacity(node: &Node) -> usize {
     descriptors::for_connections() / if node.cluster().is_some() { 2 } else { 1 }
 }
 
-/// The claimant of a client that has not logged in.
+/// Returns the claimant whose share a client uses before it has logged in. It is derived from the client's IP address.
 pub(crate) fn claimant_of(client: Option<SocketAddr>) -> Claimant {
     Claimant::of_address(client.map_or(IpAddr::from([0; 4]), |client| client.ip()))
 }
 
 impl Admission {
-    /// Counts a new connection as an opening. Its task must end when the [`Eviction`] happens.
+    /// Counts a new connection as an opening, that is, one that has not logged in yet. The connection's task must end when
+    /// the [`Eviction`] happens.
     pub(crate) fn begin(node: &Node, client: Option<SocketAddr>) -> (Admission, Eviction) {
         let all = &node.shared().connections;
         let by_memory = (node.memory.limit() / OPENING_BYTES).clamp(OPENINGS_MIN, OPENINGS_MAX);
@@ -69,7 +71,8 @@ impl Admission {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Moves the connection to the share of a role. Only its first login counts. Fails with 53300.
+    /// Charges the connection to a role's share of connections. Only its first login counts. Fails with 53300 if there are
+    /// too many connections.
     pub(crate) fn log_in(&self, node: &Node, role: &Role) -> Result<()> {
         let mut state = self.state();
         if !matches!(*state, State::Opening(_)) {
@@ -89,13 +92,13 @@ impl Admission {
         stays.then_some(()).ok_or_else(refused)
     }
 
-    /// The leader has taken over the connection.
+    /// Stops counting the connection on this node, because the leader has taken it over.
     pub(crate) fn hand_over(&self) {
         *self.state() = State::Uncounted;
     }
 }
 
-/// The next connection of a listener. Dropping the future loses none.
+/// Accepts the next connection of a listener. Dropping the future does not lose a connection.
 pub(crate) async fn accept(
     listener: &TcpListener,
     node: &Node,
@@ -115,7 +118,7 @@ pub(crate) async fn accept(
     }
 }
 
-/// Runs the work of a connection, unless that is evicted first.
+/// Runs the work of a connection until it finishes or the connection is evicted.
 pub(crate) async fn unless_evicted(eviction: Eviction, work: impl Future<Output = ()> + Unpin) {
     futures::future::select(work, std::pin::pin!(eviction.happened())).await;
 }

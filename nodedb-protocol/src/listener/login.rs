@@ -38,9 +38,9 @@ use nodedb_types::{Failure, Result, SqlState, access_token};
 use crate::admission::claimant_of;
 use crate::shared::Listening;
 
-/// Bytes of a message before its sender is known.
+/// The maximum size in bytes of a message from a client that has not authenticated yet.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 10;
-/// How long a client has to say who it is.
+/// The time within which a client must authenticate.
 pub const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 const SET_PASSWORD_MAX: Duration = Duration::from_secs(10);
 
@@ -52,7 +52,7 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 /// Addresses whose failures are counted, and passwords that are remembered as right.
 const REMEMBERED_MAX: usize = 10_000;
 
-/// What a node remembers of those who connect.
+/// A node's authentication state, such as the failed attempts of each address and a cache of verified passwords.
 #[derive(Default)]
 pub struct Logins {
     /// Random bytes of this start.
@@ -73,13 +73,13 @@ struct Failed {
     last: Instant,
 }
 
-/// What a client has to show.
+/// The authentication that is required of a client: none, or a password.
 pub enum Demand {
     Nothing(Arc<Role>),
     Password(Asked),
 }
 
-/// A client that is asked for the password of a user.
+/// A pending password authentication of a client for one user.
 pub struct Asked {
     user: String,
     origin: Origin,
@@ -103,7 +103,7 @@ impl Logins {
         secret.ok_or_else(|| Failure::internal("a secret that was set is not there"))
     }
 
-    /// By which the process that runs the node connects to it, whatever passwords there are.
+    /// Returns the secret with which the process that runs the node logs in to it, regardless of any passwords.
     pub fn pass(&self) -> Result<String> {
         let pass = authenticated(self.secret()?, b"the node's own process");
         Ok(pass.iter().map(|byte| format!("{byte:02x}")).collect())
@@ -173,7 +173,7 @@ impl Logins {
     }
 }
 
-/// Fails with 28000 when somebody else could read or change what a client sends.
+/// Fails with 28000 if a connection is neither local nor encrypted.
 pub fn check_encrypted(origin: Origin) -> Result<()> {
     match is_local(origin) || origin.encryption.is_some() {
         true => Ok(()),
@@ -191,7 +191,8 @@ fn is_local(origin: Origin) -> bool {
     address.is_some_and(|address| address.is_loopback())
 }
 
-/// What a client that calls itself `user` has to show. `certified`: the user that its certificate names.
+/// Decides whether a client that logs in as `user` must give a password. `certified` is the user name in its TLS
+/// certificate.
 pub fn demand(node: &Node, user: &str, origin: Origin, certified: Option<&str>) -> Result<Demand> {
     let catalog = node.catalogs.shared();
     check_encrypted(origin)?;
@@ -236,12 +237,14 @@ fn check(role: &Role) -> Result<()> {
 }
 
 impl Asked {
-    /// Begins an exchange with the client's first message. `certificate`: the hash that it may be bound to.
+    /// Begins a SCRAM exchange with the client's first message. `certificate` is the hash of the server's certificate, for
+    /// channel binding.
     pub fn exchange(&self, first: &str, certificate: Option<&[u8]>) -> Result<Exchange> {
         Exchange::begin(first, self.verifier.clone(), random()?, certificate)
     }
 
-    /// The role, if the client has shown its password; otherwise 28P01.
+    /// Completes a password authentication. Returns the role if the client has proved its password (`is_right`), and
+    /// otherwise fails with 28P01.
     pub async fn shown(self, node: &Node, is_right: bool) -> Result<Arc<Role>> {
         wait(node, self.origin).await;
         self.judged(node, is_right)
@@ -279,7 +282,7 @@ fn note_failure(node: &Node, origin: Origin, user: &str) {
     tracing::warn!(user, client, protocol, "a login has failed");
 }
 
-/// The role of a client that says its password, which HTTP's do with each request.
+/// Authenticates a client that sends its password itself, as HTTP clients do with each request. Returns the client's role.
 pub async fn with_password(
     node: &Node,
     user: &str,
@@ -352,7 +355,8 @@ impl Drop for Guess<'_> {
     }
 }
 
-/// The role of a client that sends an access token. Fails with the same 28P01 for a wrong and an expired one.
+/// Authenticates a client by its access token, and returns its role. A wrong token and an expired one fail with the same
+/// 28P01.
 pub async fn with_token(node: &Node, token: &str, origin: Origin) -> Result<Arc<Role>> {
     check_encrypted(origin)?;
     let catalog = node.catalogs.shared();
@@ -397,17 +401,17 @@ impl Lifetime {
     }
 }
 
-/// A login that a long response or a login session depends on.
+/// A successful login. A long-running response or a login session keeps it, to check later that it is still valid.
 #[derive(Clone)]
 pub struct Admitted {
-    /// As it was at the login.
+    /// The role as it was defined at the time of the login.
     pub role: Arc<Role>,
     pub origin: Origin,
     /// The user that the client's certificate names.
     pub certified: Option<Arc<str>>,
     /// Hash of the access token, if the client sent one.
     pub token: Option<[u8; 32]>,
-    /// Set for a login session.
+    /// The lifetime of the login session, if the login belongs to one.
     pub session: Option<Arc<Lifetime>>,
 }
 
@@ -464,7 +468,7 @@ fn has_token(role: &Role, hash: &[u8; 32], now_us: i64) -> bool {
         && role.tokens.iter().any(|known| known.fits(hash, now_us))
 }
 
-/// The superuser, for a client that has [`Logins::pass`].
+/// Authenticates a client that presents the secret of [`Logins::pass`], and returns the superuser.
 pub fn with_pass(node: &Node, pass: &str) -> Result<Arc<Role>> {
     match is_same(node.shared().logins.pass()?.as_bytes(), pass.as_bytes()) {
         true => Ok(node.catalogs.shared().owner()),
@@ -502,17 +506,17 @@ pub async fn set_password(worker: &Rc<Worker>, password: String) -> Result<()> {
     Ok(())
 }
 
-/// What an `Authorization` header holds.
+/// The credentials in an `Authorization` header.
 #[derive(PartialEq)]
 pub(crate) enum Credentials {
-    /// `Basic`
+    /// A user name and a password, from the `Basic` scheme.
     Password { user: String, password: String },
-    /// `Bearer`
+    /// An access token, from the `Bearer` scheme.
     Token(String),
 }
 
 impl Credentials {
-    /// `None` for a header that is not understood.
+    /// Parses an `Authorization` header. Returns `None` if it is malformed or has an unknown scheme.
     pub(crate) fn read(header: &[u8]) -> Option<Credentials> {
         let (scheme, credentials) = std::str::from_utf8(header).ok()?.split_once(' ')?;
         let credentials = credentials.trim();

@@ -28,10 +28,11 @@ use crate::stream::Stream;
 /// How long a new connection waits for a leader, and the pause between two looks.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
 const LEADER_POLL: Duration = Duration::from_millis(20);
-/// How long a follower may take for its introduction.
+/// The time within which a follower must send the [`Introduction`] of a relayed client.
 pub(crate) const INTRODUCTION_MAX: Duration = Duration::from_secs(5);
 const BUFFER_BYTES: usize = 16 << 10;
-/// The leader's answer to an introduction. A node that does not lead closes the connection instead.
+/// The byte with which the leader accepts a relayed client's introduction. A node that is not the leader closes the
+/// connection instead.
 pub(crate) const ACCEPTED: u8 = 1;
 
 pub(crate) const PROTOCOLS: [Protocol; 5] = [
@@ -45,40 +46,41 @@ pub(crate) const PROTOCOLS: [Protocol; 5] = [
 /// A connection between two nodes, with mutual TLS.
 pub type Tunnel = tokio_rustls::TlsStream<TcpStream>;
 
-/// The other nodes of the cluster, as the server offers them to the listeners.
+/// The interface through which listeners reach the other nodes of the cluster. The server implements it.
 pub trait Peers: Send + Sync {
-    /// The leader, if it is another node and answers.
+    /// Returns the number of the leader, if the leader is another node and is reachable.
     fn leader(&self) -> Option<u64>;
-    /// Ends when that is no longer this node.
+    /// Completes when [`Peers::leader`] no longer returns the node `leader`.
     fn leader_lost(&self, leader: u64) -> BoxFuture<'_, ()>;
-    /// Ends when a node does not answer or was removed.
+    /// Completes when `node` stops answering or is removed from the cluster.
     fn node_lost(&self, node: u64) -> BoxFuture<'_, ()>;
     fn dial(&self, node: u64) -> BoxFuture<'_, io::Result<Tunnel>>;
-    /// The other end of `dial`, with the number of the node that has dialed.
+    /// Accepts a tunnel that another node has opened with `dial`. Returns it with the number of that node.
     fn accept(&self, socket: TcpStream) -> BoxFuture<'_, io::Result<(Tunnel, u64)>>;
 }
 
-/// What a follower knows of its client.
+/// The first message of a relayed connection, in which a follower tells the leader who the client is and how it has
+/// connected.
 #[derive(Serialize, Deserialize)]
 pub struct Introduction {
     pub(crate) protocol: String,
     pub(crate) client: Option<SocketAddr>,
     /// The follower's socket that the client has connected to.
     pub(crate) server: Option<SocketAddr>,
-    /// The numbers of the TLS version and of the cipher suite.
+    /// The numeric codes of the client's TLS version and cipher suite, if its connection is encrypted.
     pub(crate) encryption: Option<(u16, u16)>,
     pub(crate) certified: Option<String>,
     pub(crate) certificate_hash: Option<Vec<u8>>,
 }
 
-/// A connection to the leader that waits for a client's bytes.
+/// A follower's open connection to the leader, ready to relay one client's bytes.
 pub struct Upstream {
     tunnel: Tunnel,
     leader: u64,
 }
 
-/// Finds out who serves a client whose TLS handshake is done. `None`: this node does. Fails with 57P03 if the cluster
-/// has had no leader for 5 s.
+/// Decides which node serves a client whose TLS handshake is done. Returns a connection to the leader, or `None` if this
+/// node serves the client. Fails with 57P03 if the cluster has had no leader for 5 s.
 pub async fn route(
     node: &Node,
     stream: &mut Stream,
@@ -148,8 +150,9 @@ async fn introduce(
 }
 
 impl Upstream {
-    /// Carries bytes both ways until the leader closes, or is lost. When this node stops, it waits for the answer to
-    /// what the client has sent, and closes its half. The leader then ends the session, with 57P01 over pgwire.
+    /// Relays bytes between the client and the leader until the leader closes the connection or is lost. If this node
+    /// stops, it first waits for the answer to what the client has sent, and then closes its half. The leader then ends the
+    /// session, with 57P01 over pgwire.
     pub async fn carry(self, node: &Node, stream: &mut Stream) {
         let peers = node.shared().peers.get().expect("it has a cluster");
         let client = stream.client();
@@ -228,8 +231,8 @@ async fn unless(
     }
 }
 
-/// For the protocols that cannot say why they close: whether this node serves the client. Otherwise it has relayed the
-/// whole connection, or found no leader.
+/// Returns true if this node should serve the client. Otherwise it relays the whole connection to the leader, or finds no
+/// leader, and returns false. It is for protocols that cannot report why a connection closes.
 pub async fn is_served_here(node: &Node, stream: &mut Stream, protocol: Protocol) -> bool {
     if node.cluster().is_none() {
         return true;

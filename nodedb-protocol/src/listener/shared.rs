@@ -18,28 +18,28 @@ use crate::tls::Tls;
 
 /// The state of a node's listeners. It is made on first use and lives as long as the node.
 pub struct Shared {
-    /// Large messages that connections hold.
+    /// The memory budget for the large messages that connections hold.
     pub buffers: Arc<Buffers>,
     pub(crate) connections: Connections,
     pub logins: Logins,
-    /// What the RESP listener keeps, in a type that only it knows.
+    /// The shared state of the RESP listener. Its concrete type is private to that listener.
     pub(crate) resp: OnceLock<Box<dyn Any + Send + Sync>>,
-    /// Set by the server if it has a certificate. Without it clients cannot use TLS.
+    /// The TLS configuration, which the server sets if it has a certificate. Without it, clients cannot use TLS.
     pub tls: OnceLock<Tls>,
-    /// Set by the server on a node of a cluster.
+    /// The access to the other nodes. The server sets it if the node belongs to a cluster.
     pub peers: OnceLock<Box<dyn Peers>>,
     /// Brings relayed connections to the HTTP listener.
     pub(crate) relayed_http: OnceLock<mpsc::Sender<(Stream, Eviction)>>,
 }
 
 impl Shared {
-    /// The large messages of connections, within the share of a role.
+    /// Returns a handle to the memory budget for large messages that charges the share of `role`.
     pub fn buffers_of(&self, role: &Role) -> Arc<Buffers> {
         self.buffers.of(Claimant::of_role(role))
     }
 }
 
-/// Gives a node its listeners' state.
+/// An extension trait that gives access to the state which a node's listeners share.
 pub trait Listening {
     fn shared(&self) -> &Shared;
 }

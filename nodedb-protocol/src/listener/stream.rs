@@ -134,12 +134,12 @@ impl Stream {
         relayed.or_else(|| self.socket()?.local_addr().ok())
     }
 
-    /// From now on it works only while these cores lead.
+    /// Makes the connection check the leader's lease after each read, so that it works only while `replica` is the leader.
     pub(crate) fn require_lease(&mut self, replica: Arc<Replica>) {
         self.lease = Some(replica);
     }
 
-    /// The next reads give these bytes again.
+    /// Pushes bytes back into the stream, so that the next reads return them again.
     pub(crate) fn unread(&mut self, bytes: Bytes) {
         self.unread = bytes;
     }
@@ -207,7 +207,8 @@ impl Stream {
         }
     }
 
-    /// The numbers of the TLS version and of the cipher suite.
+    /// Returns the numeric codes of the client's TLS version and cipher suite, or `None` if its connection is not
+    /// encrypted.
     pub(crate) fn encryption_numbers(&self) -> Option<(u16, u16)> {
         let Transport::Tls(stream) = &self.transport else {
             return self.introduction()?.encryption;

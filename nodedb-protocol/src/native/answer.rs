@@ -8,7 +8,7 @@ use arrow_ipc::writer::StreamWriter;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_types::{Failure, Result, arrow_map};
 
-/// Bytes of an Arrow stream in one frame.
+/// The maximum number of bytes of an Arrow stream that are sent in one frame.
 pub(super) const PIECE_BYTES: usize = 1 << 20;
 
 /// Writes batches of one answer; the schema comes first.
@@ -37,8 +37,8 @@ impl RowWriter {
         })
     }
 
-    /// Adds a batch. The relational executor may hold a column in another of Arrow's layouts for
-    /// its type; that one is written anew.
+    /// Appends a batch to the stream. A column is converted if the relational executor has produced it in a different Arrow
+    /// layout than the schema has.
     pub(super) fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         let arrays: Vec<ArrayRef> = batch
             .columns()
@@ -59,13 +59,13 @@ impl RowWriter {
             .map_err(internal)
     }
 
-    /// Ends the stream. A reader learns the columns of an answer without rows only now: Arrow's
-    /// decoder looks at a message when bytes behind it have arrived.
+    /// Ends the stream. For a result without rows, the reader learns the columns only now, because Arrow's decoder
+    /// processes a message only after further bytes have arrived.
     pub(super) fn finish(&mut self) -> Result<()> {
         self.stream.finish().map_err(internal)
     }
 
-    /// What was written since the last call.
+    /// Takes the bytes that were written since the last call.
     pub(super) fn take(&mut self) -> Vec<u8> {
         std::mem::take(self.stream.get_mut())
     }

@@ -17,7 +17,7 @@ use crate::buffers::Counted;
 use crate::pgwire::copy::Encoder;
 use crate::pgwire::value;
 
-/// Frames of data that are read ahead.
+/// The maximum number of `COPY` data frames that are read ahead.
 pub(super) const PIECES_MAX: usize = 4;
 /// Bytes of rows that are sent at a time.
 const SEND_BYTES: usize = 64 << 10;
@@ -26,7 +26,8 @@ const SEND_BYTES: usize = 64 << 10;
 pub(super) type Piece = (Vec<u8>, Counted);
 
 impl Connection {
-    /// Runs a COPY. `data` ends early when the client cancels. The outer result ends the connection.
+    /// Runs a `COPY`. `data` ends early if the client cancels. An outer error ends the connection; an inner one fails only
+    /// the statement.
     pub(super) async fn copy(
         &mut self,
         number: u32,

@@ -102,7 +102,7 @@ fn builder_of(columns: &[ResultColumn]) -> BatchBuilder {
 }
 
 impl Connection {
-    /// Runs a live query, and returns why it has ended. The error ends the connection.
+    /// Runs a live query, and returns the failure that ended it. An `Err` ends the connection.
     pub(super) async fn live(
         &mut self,
         (number, cancelled): (u32, &Cancelled),

@@ -56,7 +56,7 @@ const READ_BYTES: usize = 64 << 10;
 /// Bytes of memory that a request has before anything of it has arrived.
 const AT_ONCE_BYTES: usize = 512 << 10;
 
-/// Serves one client until it goes or breaks the protocol.
+/// Serves one client of the native protocol until it disconnects or violates the protocol.
 pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
     let client = stream.client();
     let opened = stream.open(worker.node.shared().tls.get(), Protocol::Native);

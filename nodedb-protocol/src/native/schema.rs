@@ -10,12 +10,13 @@ use nodedb_types::{DataType, Failure, Result, Value};
 
 use crate::client_schema::ClientSchema;
 
-/// The schema that the client has presented, and the version of the catalog that it was last found to fit.
+/// The schema that a generated client expects, and the last catalog version that was found to match it.
 #[derive(Default)]
 pub(super) struct Expected(Option<(ClientSchema, u64)>);
 
 impl Expected {
-    /// Replaces the schema, if the new one fits.
+    /// Parses the schema that the client expects, and stores it if it matches the catalog. Otherwise it fails and keeps the
+    /// previous one.
     pub(super) fn set(&mut self, text: &str, session: &Session) -> Result<()> {
         let (schema, version) = (ClientSchema::parse(text)?, session.catalog_version());
         schema.check(session)?;
@@ -23,7 +24,7 @@ impl Expected {
         Ok(())
     }
 
-    /// Compares again if the catalog has changed.
+    /// Checks the client's expected schema against the catalog, if the catalog has changed since the last check.
     pub(super) fn check(&mut self, session: &Session) -> Result<()> {
         let Some((schema, fitted)) = &mut self.0 else {
             return Ok(());

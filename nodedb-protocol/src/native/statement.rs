@@ -29,7 +29,7 @@ use nodedb_sql::name::written;
 use nodedb_sql::{print, sql};
 pub(super) use search::accuracy;
 
-/// A statement, the key of its plan, and its parameters with their types.
+/// A native request translated into a statement, with its plan cache key and its typed parameters.
 pub(super) struct Native {
     pub(super) shape: String,
     pub(super) statement: Statement,
@@ -37,13 +37,14 @@ pub(super) struct Native {
 }
 
 impl Native {
-    /// Types that the values have of themselves.
+    /// Returns a type hint for each parameter value. `None` lets the binder infer the type.
     pub(super) fn hints(&self) -> Vec<Option<DataType>> {
         self.values.iter().map(hint).collect()
     }
 }
 
-/// Texts and numbers adapt to the column they meet, as a parameter of a driver does.
+/// Returns the type hint for a parameter value. Texts and numbers get none, so they take the type of the column that they
+/// are used with, like a driver's untyped parameters.
 pub(super) fn hint(value: &Value) -> Option<DataType> {
     match value {
         Value::Null | Value::Text(_) | Value::Int2(_) | Value::Int4(_) | Value::Int8(_) => None,
@@ -53,7 +54,7 @@ pub(super) fn hint(value: &Value) -> Option<DataType> {
     }
 }
 
-/// Only texts adapt, as among the literals of SQL.
+/// Returns the type hint for a parameter value that behaves like an SQL literal: only texts and NULL are left untyped.
 pub(super) fn typed_hint(value: &Value) -> Option<DataType> {
     match value {
         Value::Null | Value::Text(_) => None,
@@ -64,7 +65,7 @@ pub(super) fn typed_hint(value: &Value) -> Option<DataType> {
 /// Values that are fitted at a stretch.
 const VALUES_PER_YIELD: usize = 16;
 
-/// Values as their parameters' types.
+/// Converts each value to the type of its parameter.
 pub(super) fn fit(values: Vec<Value>, types: &[DataType]) -> Result<Arc<[Value]>> {
     let fitted = values.into_iter().zip(types).enumerate();
     fitted
@@ -113,7 +114,7 @@ fn as_json<'a>(text: &'a str, data_type: &DataType) -> Option<&'a serde_json::va
     is_json.then(|| serde_json::from_str(text).ok())?
 }
 
-/// The statement of a request that names one collection. `None` for the others.
+/// Translates a native request on one collection into a statement. Returns `None` for other kinds of request.
 pub(super) fn native(request: Request, collection: &Collection) -> Result<Option<Native>> {
     let mut build = Builder::default();
     let statement = match request {
@@ -142,7 +143,8 @@ pub(super) fn native(request: Request, collection: &Collection) -> Result<Option
     build.finish(statement).map(Some)
 }
 
-/// Estimates the bytes of the tree for a request with so many items. A put has an expression for each column of each row.
+/// Estimates the memory, in bytes, of the syntax tree for a request with `items` items. A put needs an expression for each
+/// column of each row.
 pub(super) fn tree_bytes(
     request: &Request,
     items: usize,

@@ -33,7 +33,7 @@ const ANSWER_BYTES_MAX: usize = 64 << 10;
 /// How long an address is tried if the host has another one.
 const ADDRESS_WAIT: Duration = Duration::from_secs(3);
 
-/// Makes the clients of a node.
+/// The factory of a node's outbound HTTP clients.
 #[derive(Clone)]
 pub struct Http(Arc<Shared>);
 
@@ -49,7 +49,8 @@ impl Http {
         Http(Arc::new(Shared { allowed, tls }))
     }
 
-    /// For a URL that the operator has configured, whose host may be private. Fails with 22023 if it is malformed.
+    /// Creates a client factory that may connect to the host of `url`, even if that host is private. It is for URLs that
+    /// the operator has configured. Fails with 22023 if the URL is malformed.
     pub fn trusting(url: &str) -> Result<Http> {
         let invalid = |why: &str| {
             let message = why.replace("webhook URL", "URL");

@@ -49,7 +49,7 @@ enum Started {
     Done,
 }
 
-/// Serves one client until it goes, the stream breaks, or the node stops.
+/// Serves one pgwire client until it disconnects, the stream breaks, or the node stops.
 pub async fn serve(stream: Stream, worker: Rc<Worker>) {
     // For its cancel key.
     let Ok(secret) = nodedb_control::random::random::<32>() else {

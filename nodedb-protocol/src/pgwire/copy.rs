@@ -18,8 +18,8 @@ use super::results::{Stop, complete, count_rows, show, watched};
 use super::socket::{End, Socket};
 use super::{reply, value};
 
-/// Receives a COPY's data and runs it. Its messages are part of the statement; a Sync among them,
-/// which clients send behind their Execute, means nothing.
+/// Runs a `COPY … FROM STDIN` with the data that the client sends. A Sync among the data messages is ignored, because
+/// clients send one right after their Execute.
 pub(super) async fn copy(
     socket: &mut Socket,
     session: &mut Session,
@@ -130,7 +130,7 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// The line with the names of the columns, if the options ask for it.
+    /// Encodes the header line with the column names, if the `COPY` options ask for it.
     pub(crate) fn header(&mut self) -> Result<Option<Cow<'_, [u8]>>> {
         let (Some(dialect), true) = (&self.options.dialect, self.options.has_header) else {
             return Ok(None);
@@ -162,7 +162,7 @@ impl<'a> Encoder<'a> {
         self.converted_line()
     }
 
-    /// The end of the binary format.
+    /// Returns the trailer of the binary `COPY` format, or `None` for a text format.
     pub(crate) fn trailer(&mut self) -> Option<&[u8]> {
         if self.options.dialect.is_some() {
             return None;

@@ -14,7 +14,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState};
 use super::frame::Format;
 use super::reply::format_of;
 
-/// A direction of conversion.
+/// The direction of a conversion between UTF-8 and a client's encoding.
 #[derive(Clone, Copy)]
 pub(super) enum Conversion {
     FromClient(Encoding),
@@ -33,7 +33,8 @@ impl Conversion {
         }
     }
 
-    /// Converts the binary form of a value. `depth`: the arrays and rows around it.
+    /// Converts the encoding of the text inside a value's binary form. `depth` is the number of arrays and rows that
+    /// enclose the value.
     pub(super) fn binary(self, mut bytes: &[u8], of: DataType, depth: usize) -> Result<Vec<u8>> {
         if depth > 2 * ROW_DEPTH_MAX {
             return Err(malformed());
@@ -80,7 +81,8 @@ impl Conversion {
     }
 }
 
-/// Converts the fields of a row, which are at the end of `out`, from `start` on, with their number in front.
+/// Converts the fields of a row to the client's encoding, in place. The row runs from `start` to the end of `out`, and
+/// begins with its field count.
 pub(super) fn convert_row(
     out: &mut BytesMut,
     start: usize,

@@ -27,8 +27,8 @@ pub async fn direct(socket: &mut Socket, tls: Option<&Tls>) -> Result<(), End> {
     Ok(())
 }
 
-/// Answers a request for encryption, and does the handshake if the answer is yes. `tls` is `None` when
-/// that kind of encryption is not there.
+/// Answers a client's request for encryption, and does the TLS handshake if it is accepted. `tls` is `None` if the
+/// requested kind of encryption is not available.
 pub async fn answer(socket: &mut Socket, tls: Option<&Tls>) -> Result<(), End> {
     if socket.has_input() {
         // Data that arrives before the answer may come from a man in the middle.

@@ -26,9 +26,9 @@ const CODE_CANCEL: u32 = 80_877_102;
 /// The first message of a connection.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Opening {
-    /// Encryption by TLS is asked for.
+    /// The client requests TLS encryption.
     Tls,
-    /// Encryption by GSSAPI is asked for.
+    /// The client requests GSSAPI encryption.
     Gssapi,
     Cancel {
         process: u32,
@@ -54,7 +54,7 @@ pub enum Message {
     Describe(Target),
     Execute {
         portal: String,
-        /// 0 is no limit.
+        /// The maximum number of rows to return. 0 means no limit.
         rows_max: u32,
     },
     Close(Target),
@@ -71,12 +71,12 @@ pub struct Bind {
     pub portal: String,
     pub statement: String,
     pub parameter_formats: Vec<Format>,
-    /// `None` is NULL.
+    /// The encoded parameter values. `None` is NULL.
     pub parameters: Vec<Option<Bytes>>,
     pub result_formats: Vec<Format>,
 }
 
-/// How a value is written.
+/// The wire format of a value: text or binary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
     Text,
@@ -89,7 +89,8 @@ pub enum Target {
     Portal(String),
 }
 
-/// The opening message, if it is there whole. An error ends the connection.
+/// Takes the first message of a connection from the buffer. Returns `None` if it is still incomplete. An error ends the
+/// connection.
 pub fn opening(buffer: &mut BytesMut) -> Result<Option<Opening>> {
     let Some(length) = buffer.get(..4) else {
         return Ok(None);
@@ -138,8 +139,8 @@ pub struct Frame {
     body: Bytes,
 }
 
-/// The next frame, if it is there whole. An error means that the stream cannot be followed any
-/// further and ends the connection.
+/// Takes the next frame from the buffer. Returns `None` if it is still incomplete. An error means that the framing is
+/// broken, and ends the connection.
 pub fn frame(buffer: &mut BytesMut) -> Result<Option<Frame>> {
     let Some(head) = buffer.get(..5) else {
         return Ok(None);
@@ -161,7 +162,8 @@ pub fn frame(buffer: &mut BytesMut) -> Result<Option<Frame>> {
     Ok(Some(Frame { kind, body }))
 }
 
-/// What a client says of its password; it has to be the next message, and a short one.
+/// Takes the client's SASL response from the buffer. Returns `None` if it is still incomplete. Fails if the next message is
+/// of another kind or is too long.
 pub fn proof(buffer: &mut BytesMut) -> Result<Option<Bytes>> {
     let Some(head) = buffer.get(..5) else {
         return Ok(None);
@@ -179,7 +181,7 @@ pub fn proof(buffer: &mut BytesMut) -> Result<Option<Bytes>> {
     frame(buffer).map(|frame| frame.map(|frame| frame.body))
 }
 
-/// The mechanism that a client has chosen, and its first message.
+/// Decodes the initial SASL response into the mechanism that the client has chosen and its first message.
 pub fn first_proof(message: Bytes) -> Result<(String, String)> {
     let mut body = Body::new(message);
     let mechanism = body.string()?;
@@ -187,7 +189,7 @@ pub fn first_proof(message: Bytes) -> Result<(String, String)> {
     Ok((mechanism, said(&first)?))
 }
 
-/// The text of a client's proof.
+/// Decodes a client's SCRAM message as UTF-8 text.
 pub fn said(message: &[u8]) -> Result<String> {
     let text = std::str::from_utf8(message);
     text.map(str::to_owned)
@@ -195,7 +197,7 @@ pub fn said(message: &[u8]) -> Result<String> {
 }
 
 impl Frame {
-    /// Decodes the body. An error concerns this message alone.
+    /// Decodes the frame's body into a message. An error affects only this message, and the connection stays usable.
     pub fn decode(self, encoding: Encoding) -> Result<Message> {
         let mut body = Body {
             encoding,

@@ -26,7 +26,8 @@ pub fn write(out: &mut BytesMut, session: &Session) {
     });
 }
 
-/// The next message of a client that listens. Notifications are sent while it is awaited.
+/// Waits for the next message of a client that listens for notifications, and sends it the notifications that arrive
+/// meanwhile.
 pub async fn next_frame(socket: &mut Socket, session: &Session) -> Result<Frame, End> {
     loop {
         // A client that does not read stops this here, so its backlog stays in the queue, which has a limit.

@@ -11,9 +11,10 @@ use super::{reply, value};
 /// A parameter of so many bytes is compared with the one before it: reading it again costs more.
 const SAME_BYTES_MIN: usize = 256;
 
-/// What decoding needs to know of a statement and its session. It can go to another thread.
+/// Decodes the parameters of a Bind message. It holds the needed facts about the statement and the session, so that it can
+/// be sent to another thread.
 pub(super) struct Decoder {
-    /// Of each parameter, with what the client sees it as.
+    /// The type of each parameter, with the type that the client sees if that is a different one.
     pub types: Vec<(DataType, Option<CatalogType>)>,
     pub style: Style,
     pub encoding: Encoding,

@@ -31,10 +31,10 @@ pub fn encoded(out: &mut BytesMut, text: &str, encoding: Encoding) {
     out.put_u8(0);
 }
 
-/// What a client is told about its password.
+/// An authentication message from the server to the client.
 pub enum Authentication<'a> {
     Ok,
-    /// It may choose one of these mechanisms.
+    /// Offers the SASL mechanisms from which the client may choose.
     Mechanisms(&'a [&'a str]),
     Challenge(&'a str),
     Final(&'a str),
@@ -73,7 +73,8 @@ pub fn backend_key(out: &mut BytesMut, process: u32, secret: &[u8]) {
     });
 }
 
-/// The newest minor version we speak, and the options we do not know.
+/// Writes a NegotiateProtocolVersion message, with the newest minor version that the server supports and the options that
+/// it does not know.
 pub fn negotiate(out: &mut BytesMut, version: u32, options: &[&str]) {
     message(out, b'v', |out| {
         out.put_u32(version);
@@ -93,7 +94,7 @@ pub fn ready(out: &mut BytesMut, status: Status) {
     message(out, b'Z', |out| out.put_u8(letter));
 }
 
-/// Messages without a body.
+/// Writes a message that has no body.
 pub fn empty(out: &mut BytesMut, kind: u8) {
     message(out, kind, |_| {});
 }
@@ -109,7 +110,7 @@ pub fn command_complete(out: &mut BytesMut, tag: &str) {
     message(out, b'C', |out| string(out, tag));
 }
 
-/// The completion of a statement that gave or changed `rows` rows.
+/// Writes the CommandComplete message of a statement that returned or changed `rows` rows.
 pub fn rows_complete(out: &mut BytesMut, word: &str, rows: u64) {
     message(out, b'C', |out| {
         out.put_slice(word.as_bytes());
@@ -142,7 +143,8 @@ pub fn parameter_description(out: &mut BytesMut, oids: impl ExactSizeIterator<It
     });
 }
 
-/// `formats`: one per column, one for all, or none for text.
+/// Writes a RowDescription message. `formats` has one entry per column, or a single entry for all columns, or is empty for
+/// text.
 pub fn row_description(
     out: &mut BytesMut,
     columns: &[ResultColumn],
@@ -186,12 +188,12 @@ fn format_code(format: Format) -> u16 {
     }
 }
 
-/// Rows are to follow from the client.
+/// Writes a CopyInResponse message, which asks the client to send the rows of a `COPY`.
 pub fn copy_in(out: &mut BytesMut, columns: usize, format: Format) {
     copy(out, b'G', columns, format);
 }
 
-/// Rows follow to the client.
+/// Writes a CopyOutResponse message, which announces the rows of a `COPY` to the client.
 pub fn copy_out(out: &mut BytesMut, columns: usize, format: Format) {
     copy(out, b'H', columns, format);
 }
@@ -215,12 +217,12 @@ pub fn copy_done(out: &mut BytesMut) {
     message(out, b'c', |_| {});
 }
 
-/// How bad it is.
+/// The severity of an error or notice that is sent to the client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Severity {
     Notice(Level),
     Error,
-    /// The connection ends.
+    /// An error that ends the connection.
     Fatal,
 }
 
@@ -234,7 +236,8 @@ impl Severity {
     }
 }
 
-/// `offset`: characters of the query string before the statement that the failure counts from.
+/// Writes an ErrorResponse or a NoticeResponse. `offset` is the number of characters before the statement in the query
+/// string; it is added to the failure's position.
 pub fn failure(
     out: &mut BytesMut,
     severity: Severity,

@@ -15,9 +15,9 @@ use super::reply;
 use super::socket::{End, OUT_BYTES, Socket};
 use super::value::{self, Form};
 
-/// Why a message's work stops.
+/// The reason why the handling of a client's message stopped early.
 pub(super) enum Stop {
-    /// The client is told, and the connection goes on.
+    /// An error that is reported to the client. The connection stays open.
     Failed(Failure),
     End(End),
 }
@@ -60,7 +60,7 @@ pub(super) async fn watched<T>(
     }
 }
 
-/// Sends rows as text, and the tag.
+/// Sends the rows of a statement in text format, followed by its command tag.
 pub(super) async fn show(
     socket: &mut Socket,
     session: &Session,
@@ -101,7 +101,7 @@ pub(super) async fn show(
     Ok(())
 }
 
-/// A query that has terminated its own session does not complete.
+/// Ends the connection if a query has terminated its own session, so that the query is not reported as complete.
 pub(super) fn check_alive(session: &Session, tag: &Tag) -> Result<(), End> {
     match matches!(tag, Tag::Rows(_)) && session.cancel().is_terminated() {
         true => Err(End::Broken(
@@ -128,5 +128,5 @@ pub(super) fn complete(socket: &mut Socket, tag: &Tag, sent: u64) {
     }
 }
 
-/// Columns of a statement as its description sends them.
+/// The result columns of a statement, as sent in its RowDescription.
 pub(super) type Columns = Arc<[nodedb_expr::catalog::ResultColumn]>;

@@ -16,7 +16,7 @@ use super::reply::{self, Severity};
 use crate::buffers::{Buffers, UNCOUNTED_BYTES_MAX};
 use crate::stream::Stream;
 
-/// Output that is held before it is sent, bytes.
+/// The number of bytes of output that are buffered before they are sent.
 pub const OUT_BYTES: usize = 64 << 10;
 
 /// Input that may wait while a statement runs, bytes: enough to see a pipeline's next messages and
@@ -28,7 +28,7 @@ const READ_AHEAD_BYTES: usize = 64 << 10;
 pub enum End {
     /// The client went away.
     Gone,
-    /// The stream of messages cannot be followed any further; the client is told why.
+    /// The connection cannot continue, for example after a framing error. The failure is sent to the client.
     Broken(Failure),
 }
 
@@ -44,11 +44,11 @@ pub struct Socket {
     /// Bytes that are read at once: as many as the client's largest message had, within bounds.
     room: usize,
     pub out: BytesMut,
-    /// Both buffers are counted here while the socket waits for its client.
+    /// The memory budget to which the input and output buffers are charged while the socket waits for its client.
     pub(super) buffers: Arc<Buffers>,
-    /// Those of the session, once there is one.
+    /// The session's pending notices, once the connection has a session.
     pub notices: Rc<Notices>,
-    /// Of the session, as it was when the present message or statement began.
+    /// The session's client encoding, as it was when the current message or statement began.
     pub encoding: Encoding,
 }
 
@@ -67,7 +67,7 @@ impl Socket {
         }
     }
 
-    /// Writes an error. `offset`: as for [`reply::failure`].
+    /// Writes an error to the output buffer. `offset` is added to the error's position, as in [`reply::failure`].
     pub fn put_error(&mut self, failure: &Failure, offset: u32) {
         reply::failure(
             &mut self.out,
@@ -120,7 +120,7 @@ impl Socket {
         Ok(self.stream.shutdown().await?)
     }
 
-    /// Sends what is there if it is enough to be worth it.
+    /// Sends the output buffer if it holds at least [`OUT_BYTES`].
     pub async fn flush_if_full(&mut self) -> Result<(), End> {
         match self.out.len() >= OUT_BYTES {
             true => self.flush().await,
@@ -145,7 +145,8 @@ impl Socket {
         }
     }
 
-    /// The connection's first message, and its bytes with all that has followed it. Nothing is pending for output.
+    /// Reads the connection's first message. Also returns the raw bytes of that message and of all input received after it.
+    /// No output is pending at this point.
     pub async fn opening(&mut self) -> Result<(Opening, Bytes), End> {
         loop {
             let bytes = Bytes::copy_from_slice(&self.input);
@@ -156,7 +157,7 @@ impl Socket {
         }
     }
 
-    /// The next message of a client that is not known yet; the output is sent before.
+    /// Flushes the output, then reads the next SASL response of a client that has not authenticated yet.
     pub async fn proof(&mut self) -> Result<Bytes, End> {
         self.flush().await?;
         loop {
@@ -172,12 +173,12 @@ impl Socket {
         !self.input.is_empty()
     }
 
-    /// The next message; the output is sent before it waits for one.
+    /// Reads the next message. The output is flushed before it waits for input.
     pub async fn frame(&mut self) -> Result<Frame, End> {
         self.frame_after(|| ()).await
     }
 
-    /// The same; `on_input` is called whenever some of what it waits for has arrived.
+    /// Reads the next message like [`Socket::frame`], and calls `on_input` whenever more input has arrived.
     pub async fn frame_after(&mut self, on_input: impl Fn()) -> Result<Frame, End> {
         loop {
             let held = self.input.len();
@@ -199,8 +200,8 @@ impl Socket {
         }
     }
 
-    /// Ends when the client goes away; for use beside a statement that runs. Input that arrives
-    /// meanwhile is kept, up to a bound.
+    /// Completes when the client disconnects. Await it alongside a running statement. Input that arrives meanwhile is
+    /// buffered, up to a limit.
     pub async fn gone(&mut self) {
         loop {
             if self.input.len() >= READ_AHEAD_BYTES {

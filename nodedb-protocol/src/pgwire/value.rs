@@ -43,12 +43,12 @@ const EPOCH_US: i64 = EPOCH_DAYS as i64 * 86_400_000_000;
 /// The type `oid`.
 const OID_OF_OIDS: u32 = 26;
 
-/// How rows are written.
+/// The settings for encoding result rows: the column formats, the text style and the client encoding.
 #[derive(Clone, Copy)]
 pub struct Form<'a> {
-    /// One per column, one for all, or none for text.
+    /// The wire formats: one entry per column, or a single entry for all columns, or empty for text.
     pub formats: &'a [Format],
-    /// Of the session, for text.
+    /// The session's output style, which applies to values in text format.
     pub style: &'a Style,
     pub encoding: Encoding,
 }
@@ -71,7 +71,7 @@ impl<'a> Form<'a> {
     }
 }
 
-/// A value in its binary form, with text in the client's encoding.
+/// Decodes a value from its binary form, in which text is in the client's encoding.
 pub fn decode_encoded(bytes: &[u8], data_type: &DataType, encoding: Encoding) -> Result<Value> {
     match encoding.is_unconverted() {
         true => decode_binary(bytes, data_type),
@@ -82,7 +82,8 @@ pub fn decode_encoded(bytes: &[u8], data_type: &DataType, encoding: Encoding) ->
     }
 }
 
-/// The value of a parameter that the client sees as `shown`. `None` is NULL.
+/// Decodes a parameter value. `shown` is the type that the client sees, if it differs from `data_type`. `bytes` is `None`
+/// for NULL.
 pub fn decode_shown(
     bytes: Option<&[u8]>,
     format: Format,
@@ -137,7 +138,7 @@ fn fixed<const N: usize>(bytes: &[u8], data_type: &DataType) -> Result<[u8; N]> 
     bytes.try_into().map_err(|_| bad_binary(data_type))
 }
 
-/// A value in its binary form.
+/// Decodes a value from PostgreSQL's binary format.
 pub fn decode_binary(bytes: &[u8], data_type: &DataType) -> Result<Value> {
     let value = match data_type {
         DataType::Bool => match fixed::<1>(bytes, data_type)? {
@@ -280,8 +281,8 @@ fn decode_vector(bytes: &[u8], data_type: &DataType) -> Result<Vec<f32>> {
     Ok(elements)
 }
 
-/// Writes rows `from..` of a batch as DataRow messages until `out` holds `bytes_max` or `rows_max`
-/// rows were written; gives the number written. `scratch` is reused between calls.
+/// Writes the range `rows` of a batch as DataRow messages, and stops early once `out` holds `bytes_max` bytes. Returns the
+/// number of rows written. `scratch` is reused between calls.
 pub fn data_rows(
     out: &mut BytesMut,
     batch: &RecordBatch,
@@ -338,7 +339,7 @@ fn fields(
     form.encode(out, start, columns)
 }
 
-/// A row of the binary format of COPY.
+/// Writes one row of a batch in the binary format of `COPY`.
 pub fn copy_row(
     out: &mut BytesMut,
     batch: &RecordBatch,
@@ -435,7 +436,8 @@ fn encode_items(
     }
 }
 
-/// Writes an encoded row as a DataRow message: what [`data_rows`] writes for a batch of it.
+/// Writes a row in the storage encoding as a DataRow message. The output equals that of [`data_rows`] for the same row in a
+/// batch.
 pub fn data_row(
     out: &mut BytesMut,
     row: &[u8],

@@ -21,7 +21,7 @@ use super::waiters::Waiter;
 use super::words::{exact_integer, float, integer, is, syntax};
 use super::{large_streams, together};
 
-/// The commands, with their number of words.
+/// The names of the blocking commands, each with its arity (its number of words).
 pub const COMMANDS: &[(&str, i32)] = &[
     ("blmove", 6),
     ("blmpop", -5),
@@ -57,11 +57,11 @@ struct Request {
     timeout: Option<Duration>,
 }
 
-/// A command that waits.
+/// A blocking command that is waiting for a key.
 pub struct Blocked {
     request: Request,
     pub deadline: Option<Instant>,
-    /// The requests that were sent after it.
+    /// The pipelined requests that the client sent after the blocked command.
     pub rest: Vec<Words>,
 }
 

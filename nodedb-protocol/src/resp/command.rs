@@ -15,31 +15,31 @@ use super::{generic, hashes, items, lists, sets, sorted, streams, strings};
 
 type Function = fn(&mut Keys<'_>, &Call) -> Answer;
 
-/// What a command does with its key.
+/// The implementation of a Redis command for one key.
 #[derive(Clone, Copy, Debug)]
 pub enum Run {
     Key(Function),
-    /// It looks at all items of a value of this kind.
+    /// A function that needs all items of the key's value, which must be of the given kind.
     Items(Kind, items::Function),
 }
 
-/// What a key operation answers that would have to list too many items.
+/// The marker that a key operation returns instead of a reply when it would have to list too many items.
 pub const LARGE: &[u8] = &[0];
 
-/// How the answers for several keys become one.
+/// The way in which the replies for a command's keys are combined into one reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fold {
-    /// There is one.
+    /// The command has a single key, whose reply is used unchanged.
     Only,
     Sum,
     Array,
     Ok,
 }
 
-/// A command that is a key operation for each of its keys.
+/// The definition of a Redis command that runs as one key operation for each of its keys.
 pub struct Command {
     pub name: &'static str,
-    /// Words with the command; at least so many where it is negative.
+    /// The number of words in a request, including the command name. A negative value `-n` means at least `n`.
     pub arity: i32,
     pub writes: bool,
     pub run: Run,
@@ -256,7 +256,7 @@ pub fn fits(arity: i32, words: usize) -> bool {
     }
 }
 
-/// A command for one key.
+/// The key operation that runs a command on one of its keys.
 #[derive(Debug)]
 pub struct Step {
     run: Run,
@@ -318,7 +318,7 @@ impl KeyOperation for Step {
     }
 }
 
-/// Of commands that run together, one would have to list too many items.
+/// Creates the error for a command that would have to list too many items while it runs together with other commands.
 pub fn large() -> Failure {
     Failure::new(
         SqlState::ProgramLimitExceeded,
@@ -364,21 +364,23 @@ fn on_items(keys: &mut Keys<'_>, call: &Call, kind: Kind, run: items::Function) 
     Ok(reply)
 }
 
-/// A request as key operations.
+/// One Redis request, translated into key operations.
 pub struct Unit {
     pub steps: Steps,
     pub fold: Fold,
     pub writes: bool,
-    /// It writes several keys, or may be too large for a key operation: others wait until it has ended.
+    /// Whether the request must run by itself, because it writes several keys or may be too large for a key operation.
+    /// Other requests wait until it has ended.
     pub is_alone: bool,
     pub version: Version,
-    /// Of its words.
+    /// The total size of the request's words, in bytes.
     pub bytes: usize,
     words: Arc<[Bytes]>,
 }
 
 impl Command {
-    /// The key operations of a request that has the right number of words, with so many bytes. `None`: a value is missing.
+    /// Translates a request into key operations. Its arity must already be checked, and `bytes` is the size of its words.
+    /// Returns `None` if a key lacks its value.
     pub fn unit(&self, mut call: Call, bytes: usize) -> Option<Unit> {
         call.is_part = self.writes && self.step > 0 && call.len() > self.step + 1;
         let (version, words) = (call.version, call.words.clone());
@@ -411,7 +413,7 @@ impl Command {
 }
 
 impl Unit {
-    /// Key operations that are no request.
+    /// Creates a unit from internal key operations that do not come from a client's request.
     pub fn of(steps: Steps) -> Unit {
         Unit {
             steps,
@@ -429,7 +431,7 @@ impl Unit {
         &self.words
     }
 
-    /// Makes one reply of the answers of its key operations.
+    /// Combines the answers of the request's key operations into one reply, and appends it to `out`.
     pub fn reply(&self, answers: impl IntoIterator<Item = Box<[u8]>>, out: &mut Vec<u8>) {
         let mut answers = answers.into_iter();
         if self.fold == Fold::Only
@@ -455,7 +457,7 @@ impl Unit {
     }
 }
 
-/// The number of an encoded reply.
+/// Parses an encoded integer reply. Returns 0 for any other reply.
 pub fn number(answer: &[u8]) -> i64 {
     let digits = answer
         .strip_prefix(b":")
@@ -464,7 +466,7 @@ pub fn number(answer: &[u8]) -> i64 {
     digits.and_then(|digits| digits.parse().ok()).unwrap_or(0)
 }
 
-/// Rows of a database that has no tables yet.
+/// An empty source of rows, for commands on a Redis database that has no tables yet.
 pub struct NoRows {
     pub now_us: i64,
 }

@@ -52,9 +52,9 @@ pub struct Client {
     seeds: Seeds,
     /// What the log and `pg_stat_activity` show.
     shown: Arc<str>,
-    /// Set while it has subscriptions.
+    /// The client's pub/sub subscriptions, while it has any.
     pub(super) subscriber: Option<Subscriber>,
-    /// What its open transaction has published.
+    /// The messages that the client's open transaction has published. They are delivered after the commit.
     pub(super) unsent: Vec<Delivery>,
     /// Set while a command waits for a key.
     pub(super) blocked: Option<Box<Blocked>>,
@@ -166,7 +166,7 @@ impl Client {
         self.memory.set(kind, bytes).inspect_err(|_| self.close())
     }
 
-    /// Counts more bytes of one kind. Fails like [`Client::hold`].
+    /// Adds `bytes` to the memory of one kind that the client is charged for. Fails like [`Client::hold`].
     pub(super) fn hold_more(&mut self, kind: Held, bytes: usize) -> Result<(), Failure> {
         self.hold(kind, self.memory.get(kind) + bytes)
     }
@@ -226,12 +226,13 @@ impl Client {
         }
     }
 
-    /// Whether its subscriptions rule out other commands.
+    /// Whether the client may use only subscription commands. This is the case for a RESP2 client that has subscriptions.
     pub(super) fn is_only_subscriber(&self) -> bool {
         self.subscriber.is_some() && self.version == Version::Resp2
     }
 
-    /// Fails unless the role may read, or write, the keys of database 0. Returns false if that has no tables yet.
+    /// Checks the privilege for pub/sub: the role must be allowed to read the keys of database 0, or to write them if
+    /// `writes`. Returns false if database 0 has no tables yet.
     pub(super) fn channel_privilege(&mut self, writes: bool) -> Result<bool, Failure> {
         let Some(session) = &self.session else {
             return Err(Failure::internal("a client without a session"));
@@ -242,7 +243,7 @@ impl Client {
         }
     }
 
-    /// Wakes the clients that wait for what these commands have committed.
+    /// Wakes the blocked clients that wait for keys which these committed commands have written.
     pub(super) fn signal<'a>(
         &self,
         database: usize,
@@ -253,7 +254,8 @@ impl Client {
             .signal(database, commands);
     }
 
-    /// The row of a key without a string's value, or an error reply. In a transaction it locks the key.
+    /// Reads the row of a key, leaving out the value if it is a string. The inner error is a reply for the client. Inside a
+    /// transaction this locks the key.
     pub(super) async fn entry(
         &mut self,
         key: &Bytes,
@@ -267,7 +269,8 @@ impl Client {
         entry.await
     }
 
-    /// `is_together`: others take effect with it.
+    /// Creates the [`Call`] for a request, with a new seed. `is_together` means that the command takes effect atomically
+    /// with other commands.
     pub(super) fn call(&self, words: impl Into<Words>, is_together: bool) -> Call {
         Call {
             words: words.into(),
@@ -289,7 +292,7 @@ impl Client {
         }
     }
 
-    /// Runs a command on keys by itself, and gives its reply.
+    /// Runs a single command on keys, outside of any group, and returns its encoded reply.
     pub(super) async fn alone(&mut self, words: Vec<Bytes>) -> Result<Vec<u8>, Failure> {
         // Without tables nothing here waits, and a caller can have very many keys.
         tokio::task::coop::consume_budget().await;
@@ -310,7 +313,8 @@ impl Client {
         Ok(out)
     }
 
-    /// Runs a command on keys whose reply becomes a part of a larger one, and counts that part.
+    /// Runs a command on keys whose reply becomes part of a larger reply. The size of that part is charged to the client's
+    /// memory.
     pub(super) async fn part(&mut self, words: Vec<Bytes>) -> Result<Vec<u8>, Failure> {
         let before = self.memory.get(Held::Parts);
         let reply = self.alone(words).await?;
@@ -344,7 +348,7 @@ impl Client {
         }
     }
 
-    /// Keeps others from changing a key until the transaction has ended.
+    /// Locks a key against changes by other clients until the transaction ends.
     pub(super) async fn lock(&mut self, key: &Bytes) -> Result<(), Failure> {
         let Some(session) = self.session.as_mut() else {
             return Err(Failure::internal("a client without a session"));
@@ -740,7 +744,7 @@ impl Client {
         }
     }
 
-    /// The session, and whether the present database has tables.
+    /// Returns the client's session, and whether the Redis database `at` has tables.
     pub(super) fn opened(&mut self, at: usize) -> Result<(&mut Session, bool), Failure> {
         let session = self.session.as_mut();
         let session = session.ok_or_else(|| Failure::internal("a client without a session"))?;

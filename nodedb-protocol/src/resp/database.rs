@@ -43,7 +43,7 @@ pub struct Watched {
 }
 
 impl Watched {
-    /// Whether it did not exist and was written since. It may be gone again.
+    /// Whether the key did not exist at the `WATCH` and has been written since. It may have been deleted again.
     pub fn was_created(&self) -> bool {
         self.missing.as_ref().is_some_and(MissingKey::was_written)
     }
@@ -55,7 +55,7 @@ pub struct Databases {
     known: [Option<Tables>; DATABASES],
 }
 
-/// Neighbours in a pipeline that run together.
+/// Consecutive requests of a pipeline that run together.
 #[derive(Default)]
 pub struct Group {
     pub units: Vec<Unit>,
@@ -122,7 +122,7 @@ fn definitions(database: usize) -> Vec<Sql> {
     all
 }
 
-/// An error as clients of Redis know them.
+/// Converts a failure to a Redis error reply, with a prefix such as `ERR` or `NOPERM`.
 pub fn error_of(failure: &Failure) -> Reply {
     let code = match failure.code() {
         SqlState::InsufficientPrivilege => "NOPERM",
@@ -142,7 +142,7 @@ impl Databases {
         Ok(known.clone())
     }
 
-    /// The same, made where there are none.
+    /// Returns the tables of a Redis database, and creates them if they do not exist.
     pub async fn make(&mut self, session: &mut Session, database: usize) -> Result<Tables> {
         if let Some(tables) = self.tables(session, database)? {
             return Ok(tables);
@@ -174,7 +174,7 @@ impl Databases {
         run.await
     }
 
-    /// Runs the key operations of all units together, and gives the answers of each.
+    /// Runs the key operations of all `units` together. Returns the answers, grouped by unit.
     pub async fn run(
         &mut self,
         session: &mut Session,
@@ -194,8 +194,9 @@ impl Databases {
         Ok(each.collect())
     }
 
-    /// Runs the key operations of commands that write one key each. Each counts by itself, and those on one key keep their
-    /// order. Gives what has come of each. `found`: the outcomes of those that have run in a batch.
+    /// Runs the key operations of commands that each write one key, and returns the result of each. They succeed or fail
+    /// independently, and those on the same key keep their order. `found` holds the outcomes of the operations that have
+    /// already run in a batch.
     pub async fn run_apart(
         &mut self,
         session: &mut Session,
@@ -292,7 +293,8 @@ impl Databases {
         Ok(bytes.map_or(0, |bytes| u64::from_le_bytes(*bytes)))
     }
 
-    /// The row of a key without a string's value, or an error reply. In a transaction it locks the key.
+    /// Reads the row of a key, leaving out the value if it is a string. The inner error is a reply for the client. Inside a
+    /// transaction this locks the key.
     pub async fn entry(
         &mut self,
         session: &mut Session,

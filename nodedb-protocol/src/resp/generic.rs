@@ -25,18 +25,19 @@ pub fn kind(keys: &mut Keys<'_>, call: &Call) -> Answer {
     ))
 }
 
-/// Deletes the key if it has expired. It is no command of clients.
+/// The internal command that deletes a key if it has expired. Clients cannot send it.
 pub fn collect(keys: &mut Keys<'_>, call: &Call) -> Answer {
     keys.collect(call.word(1)).map(|()| super::reply::OK)
 }
 
-/// `WATCH` for one key: which version of it there is.
+/// Returns the current version of one key, for `WATCH`.
 pub fn version(keys: &mut Keys<'_>, call: &Call) -> Answer {
     let version = keys.version(call.word(1))?;
     Ok(Reply::Raw(Box::from(version.to_le_bytes())))
 }
 
-/// `+` and the row of a key without a string's value; nothing if there is none. It is no command of clients.
+/// The internal command that reads the row of a key. It replies with `+` and the encoded row, without the value if that is
+/// a string. The reply is empty if the key does not exist. Clients cannot send it.
 pub fn row(keys: &mut Keys<'_>, call: &Call) -> Answer {
     let Some(mut entry) = keys.find(call.word(1))? else {
         return Ok(Reply::Raw(Box::default()));

@@ -95,7 +95,7 @@ pub fn delete(keys: &mut Keys<'_>, call: &Call) -> Answer {
     Ok(Reply::Integer(gone))
 }
 
-/// Removes the items that stand behind the key; gives how many there were.
+/// Removes the items that the command lists after its key. Returns how many of them existed.
 pub fn remove(
     keys: &mut Keys<'_>,
     table: usize,

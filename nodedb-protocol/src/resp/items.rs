@@ -8,7 +8,7 @@ use super::keys::{Answer, fail};
 use super::reply::Reply;
 use super::words::{Call, exact_integer, float, is, matches, range, syntax};
 
-/// A field with its value, a member, or a member with its score.
+/// One item of a Redis value: a hash field with its value, a set member, or a sorted set member with its score.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Item {
     pub name: Vec<u8>,
@@ -16,7 +16,7 @@ pub struct Item {
     pub score: f64,
 }
 
-/// The reply, and the places of the items that go.
+/// The result of a command on all items: its reply, and the positions of the items to delete.
 pub type Done = (Reply, Vec<usize>);
 pub type Function = fn(&[Item], &Call) -> Answer<Done>;
 
@@ -220,7 +220,7 @@ impl Wanted {
     }
 }
 
-/// The score of a bound, and whether it is excluded, with `(`.
+/// Parses a bound of a score range. Returns the score, and whether a leading `(` makes the bound exclusive.
 pub fn score_of(text: &[u8]) -> Answer<(f64, bool)> {
     let (text, excludes) = match text {
         [b'(', rest @ ..] => (rest, true),
@@ -241,7 +241,8 @@ fn score_bound(items: &[Item], text: &[u8], is_upper: bool) -> Answer<usize> {
     }))
 }
 
-/// The same for names, with `[`, `(`, `-` and `+`.
+/// Returns the position in `items` at which a lexicographic range starts, or ends if `is_upper`. The bound is `[name`,
+/// `(name`, `-` or `+`.
 fn name_bound(items: &[Item], text: &[u8], is_upper: bool) -> Answer<usize> {
     let (bound, excludes) = match text {
         b"-" => return Ok(0),
@@ -256,7 +257,7 @@ fn name_bound(items: &[Item], text: &[u8], is_upper: bool) -> Answer<usize> {
     }))
 }
 
-/// What a range of a sorted set is about.
+/// The criterion by which a range of a sorted set is selected: rank, score or name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum By {
     Rank,
@@ -282,18 +283,18 @@ fn places(items: &[Item], by: By, low: &[u8], high: &[u8]) -> Answer<std::ops::R
     Ok(low..high.max(low))
 }
 
-/// A range as a command asks for it.
+/// The parsed arguments of a range command on a sorted set.
 pub struct Asked {
     pub by: By,
     pub descends: bool,
     with_scores: bool,
-    /// Members that are left out at the beginning, and how many follow at the most; all where that is negative.
+    /// The `LIMIT` option: the number of members to skip, and the maximum number to return. A negative maximum means all.
     pub limit: Option<(i64, i64)>,
-    /// The places of its bounds among the words, the lower one first.
+    /// The positions of the lower and the upper bound among the command's words.
     pub bounds: [usize; 2],
 }
 
-/// Reads the words of a range.
+/// Parses the arguments of a range command on a sorted set.
 pub fn asked(call: &Call, mut by: By, mut descends: bool) -> Answer<Asked> {
     let is_general = call.is(0, "zrange");
     let (mut with_scores, mut limit) = (false, None);

@@ -30,7 +30,7 @@ use ring::digest::{SHA256, digest};
 use super::items::Item;
 use super::reply::Reply;
 
-/// Positions of the tables in a key operation's collections.
+/// The position of the table of keys among the collections of a key operation.
 pub const KEYS: usize = 0;
 pub const ITEMS: usize = 1;
 pub const SCORES: usize = 2;
@@ -69,7 +69,7 @@ pub const DROPPED_COLUMNS: [(&str, DataType); 3] = [
     ("dropped_at", DataType::TimestampTz),
 ];
 
-/// What a key holds.
+/// The Redis type of a key's value.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Kind {
     String,
@@ -105,18 +105,18 @@ impl Kind {
     }
 }
 
-/// The row of a key.
+/// The decoded row of a Redis key in the table of keys.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Entry {
     pub kind: Kind,
-    /// Of a string; of a stream its last id.
+    /// The value of a string, or the last id of a stream.
     pub value: Vec<u8>,
-    /// What its items belong to.
+    /// The id that links the key to the rows of its items.
     pub id: i64,
     pub length: i64,
-    /// The position of a list's first element; of a sorted set the members whose names are shortened.
+    /// For a list, the position of its first element. For a sorted set, the number of members whose names are shortened.
     pub first: i64,
-    /// Microseconds since 1970.
+    /// The time at which the key expires, in microseconds since 1970.
     pub expires_us: Option<i64>,
 }
 
@@ -124,7 +124,7 @@ pub struct Entry {
 #[derive(Debug)]
 pub enum Halt {
     Stop(Stop),
-    /// With an error, having written nothing.
+    /// The command ends with this error reply, and has written nothing.
     Error(Reply),
     /// There are more items than a key operation can list.
     Large,
@@ -136,7 +136,8 @@ impl Halt {
         Halt::Error(Reply::error(text))
     }
 
-    /// The error reply, for code that runs outside of a key operation.
+    /// Converts the halt to its error reply, for code that runs outside of a key operation. Any other kind of halt is an
+    /// internal error there.
     pub fn into_reply(self) -> Result<Reply, Failure> {
         match self {
             Halt::Error(error) => Ok(error),
@@ -181,7 +182,7 @@ impl Entry {
         }
     }
 
-    /// Reads the row of a key. XX001 when it is none.
+    /// Decodes the row of a key. Fails with XX001 if the bytes are not a valid row of a key.
     pub fn decode(bytes: &[u8]) -> Result<Entry, Failure> {
         let view = RowView::new(bytes)?;
         let column = |at: usize| view.column(at, &KEY_COLUMNS[at].1);
@@ -231,7 +232,7 @@ impl Entry {
     }
 }
 
-/// The key bytes of a key's row.
+/// Encodes the name of a Redis key as the primary key of its row.
 pub fn place(name: &[u8]) -> Answer<Vec<u8>> {
     let mut bytes = Vec::with_capacity(name.len() + 4);
     key::encode_bytes(name, &mut bytes);
@@ -250,7 +251,7 @@ fn shortened(item: &[u8]) -> Option<Vec<u8>> {
     })
 }
 
-/// Whether the row of an item has only a shortened name in its key.
+/// Whether an item's name is so long that the primary key of its row holds only a shortened form.
 pub fn is_shortened(item: &[u8]) -> bool {
     item.len() > SHORT_MAX
 }
@@ -267,7 +268,7 @@ fn place_of_item(name: &[u8], id: i64, item: &[u8]) -> Answer<Vec<u8>> {
     }
 }
 
-/// The rows of one shard, for the commands of one key.
+/// The access to the rows of one shard, through which a command reads and writes its key.
 pub struct Keys<'a> {
     rows: &'a mut dyn KeyRows,
     /// The name of the command's key, and its [`place`].
@@ -303,7 +304,8 @@ impl<'a> Keys<'a> {
         Ok(found.map_or(0, |found| found.version.0))
     }
 
-    /// The key if it has this kind of value.
+    /// Returns the row of a key, or `None` if the key does not exist. Fails with `WRONGTYPE` if its value is of another
+    /// kind.
     pub fn of_kind(&mut self, name: &[u8], kind: Kind) -> Answer<Option<Entry>> {
         match self.find(name)? {
             Some(entry) if entry.kind != kind => wrong_type(),
@@ -311,7 +313,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Writes the row of a key. One that has expired already is deleted.
+    /// Writes the row of a key. If its expiry time has already passed, the key is deleted instead.
     pub fn save(&mut self, name: &[u8], entry: &Entry) -> Answer<()> {
         if entry.expires_us.is_some_and(|at| at <= self.rows.now_us()) {
             return self.delete(name);
@@ -344,7 +346,7 @@ impl<'a> Keys<'a> {
         Ok(())
     }
 
-    /// Puts a string where there may be another value.
+    /// Stores a string under a key, and drops the items of the value `old` that it replaces.
     pub fn replace(&mut self, name: &[u8], old: Option<&Entry>, entry: &Entry) -> Answer<()> {
         self.drop_items(name, old)?;
         self.save(name, entry)
@@ -376,7 +378,8 @@ impl<'a> Keys<'a> {
         Ok(self.rows.put(DROPPED, &bytes, Some(row))?)
     }
 
-    /// A value with items for a key that has none. `seed`: another one for each command.
+    /// Creates the row for a new, empty value that has items, such as a hash or a list. `seed` becomes its id, and must
+    /// differ for each command.
     pub fn new_entry(&self, kind: Kind, seed: u64) -> Entry {
         Entry {
             kind,
@@ -389,7 +392,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Writes a value whose number of items has changed; without any the key goes.
+    /// Writes the row of a key whose number of items has changed. Deletes the key if no items are left.
     pub fn save_counted(&mut self, name: &[u8], entry: &Entry) -> Answer<()> {
         match entry.length {
             0 => Ok(self.rows.put(KEYS, &self.place(name)?, None)?),
@@ -397,7 +400,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Says which items a command will ask for, so that they are read together.
+    /// Announces the items that a command will access, so that they are prefetched together.
     pub fn expect<'i>(
         &mut self,
         table: usize,
@@ -425,7 +428,8 @@ impl<'a> Keys<'a> {
         Ok(self.rows.get(table, &bytes)?.map(|found| found.row))
     }
 
-    /// The value of a field, member or element; an empty one for members. `None` when it is not there.
+    /// Returns the value of a hash field or a list element, or an empty value for a set member. `None` if the item does not
+    /// exist.
     pub fn item(&mut self, name: &[u8], id: i64, item: &[u8]) -> Answer<Option<Vec<u8>>> {
         let Some(row) = self.item_row(ITEMS, name, id, item)? else {
             return Ok(None);
@@ -450,7 +454,7 @@ impl<'a> Keys<'a> {
         })
     }
 
-    /// All items of a value, those of a sorted set by score.
+    /// Returns all items of a key's value. The members of a sorted set are ordered by score.
     pub fn items(&mut self, name: &[u8], entry: &Entry) -> Answer<Vec<Item>> {
         if entry.length as usize > LISTED_MAX / 2 {
             return Err(Halt::Large);
@@ -564,7 +568,7 @@ fn too_big<T>(failure: Failure) -> Answer<T> {
     }
 }
 
-/// The name of a list's element: positions ascend as their bytes do.
+/// Encodes the position of a list element as its item name. The bytes sort in the same order as the positions.
 pub fn position(at: i64) -> [u8; 8] {
     ((at as u64) ^ (1 << 63)).to_be_bytes()
 }

@@ -43,7 +43,8 @@ async fn find(client: &mut Client, key: &Bytes) -> Result<Result<Option<Entry>, 
     })
 }
 
-/// Reads entries. This needs no transaction: if the key was deleted since `stream` was read, its last items still exist.
+/// Reads a range of a stream's entries. It needs no transaction: even if the key was deleted after `stream` was read, its
+/// items still exist.
 pub async fn read(
     client: &mut Client,
     key: &Bytes,

@@ -236,7 +236,7 @@ fn rewrite(keys: &mut Keys<'_>, name: &[u8], mut list: Entry, values: &[Vec<u8>]
     keys.save_counted(name, &list)
 }
 
-/// Removes so many elements that equal `value`, from the end where the count is negative; all of them for 0.
+/// Removes up to `count` elements that equal `value`. A negative count removes from the end, and 0 removes all of them.
 pub fn take_out<T: AsRef<[u8]>>(values: &mut Vec<T>, count: i64, value: &[u8]) {
     let mut left = match count {
         0 => u64::MAX,

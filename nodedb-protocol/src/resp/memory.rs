@@ -10,7 +10,7 @@ use crate::buffers::{Buffers, Counted};
 /// The memory for one word of a request besides its bytes. Each word can become a key operation.
 const WORD_BYTES: usize = 128;
 
-/// One kind of what a client holds.
+/// A category of the memory that a Redis client holds on the server.
 #[derive(Clone, Copy)]
 pub enum Held {
     /// Requests that are being answered, or that wait behind a blocked one.
@@ -23,7 +23,7 @@ pub enum Held {
     Replies,
 }
 
-/// The memory of one client. All kinds count as one buffer.
+/// The memory accounting of one Redis client. All categories together count as one buffer.
 pub struct Memory {
     counted: Counted,
     bytes: [usize; 4],
@@ -37,7 +37,8 @@ impl Memory {
         }
     }
 
-    /// Sets the bytes of one kind. Fails with 53200. Nothing is counted then, so the caller must end the connection.
+    /// Sets the number of bytes that the client holds in one category. Fails with 53200 at the limit. The client's memory
+    /// is then no longer counted, so the caller must end the connection.
     pub fn set(&mut self, kind: Held, bytes: usize) -> Result<()> {
         if std::mem::replace(&mut self.bytes[kind as usize], bytes) == bytes {
             return Ok(());

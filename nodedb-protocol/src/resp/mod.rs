@@ -82,7 +82,7 @@ const REPLIES_BYTES: usize = 64 << 10;
 /// Bytes that are read at a time.
 const READ_BYTES: usize = 16 << 10;
 
-/// Serves one client until it goes or breaks the protocol.
+/// Serves one Redis client until it disconnects or violates the protocol.
 pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
     let client = stream.client();
     let opened = stream.open(worker.node.shared().tls.get(), Protocol::Resp);

@@ -11,7 +11,7 @@ use super::reply::{OK, Reply, header};
 use super::together::Steps;
 use super::words::is;
 
-/// A command, its number of words, whether it writes, and what it does.
+/// The definition of a multi-key command: its name, its arity, whether it writes, and its implementation.
 pub type MultiKeyCommand = (&'static str, i32, bool, Steps);
 
 pub static COMMANDS: &[MultiKeyCommand] = &[
@@ -51,11 +51,11 @@ fn combine<'a>(client: &'a mut Client, words: &'a [Bytes]) -> LocalBoxFuture<'a,
     combined(client, words).boxed_local()
 }
 
-/// What a command on one key has answered.
+/// The decoded reply of a command on one key.
 pub enum Answer {
     Error(Reply),
     Number(i64),
-    /// `None` for nothing.
+    /// A bulk string, or `None` for a null reply.
     Text(Option<Bytes>),
     Texts(Vec<Bytes>),
 }
@@ -106,7 +106,7 @@ async fn ask(client: &mut Client, words: &[&Bytes]) -> Result<Answer> {
     client.part(words).await.map(Answer::read)
 }
 
-/// The same with the name of a command that is known here.
+/// Runs the command `name` with the arguments `words` as one step of a multi-key command, and returns its decoded reply.
 pub async fn ask_for(client: &mut Client, name: &'static str, words: &[&Bytes]) -> Result<Answer> {
     let name = Bytes::from_static(name.as_bytes());
     let all: Vec<&Bytes> = std::iter::once(&name)

@@ -10,7 +10,7 @@ use super::connection::Client;
 use super::reply::{Reply, joined};
 use super::{sorted, together};
 
-/// Items of one part, and bytes of their words.
+/// The maximum number of items in one part of a long command.
 pub const ITEMS_MAX: usize = 512;
 const BYTES_MAX: usize = 256 << 10;
 
@@ -50,7 +50,7 @@ fn end(words: &[Bytes], from: usize, size: usize) -> usize {
     from + fitting.map(<[Bytes]>::len).sum::<usize>()
 }
 
-/// Whether a command is too long for one key operation. `bytes`: of its words.
+/// Whether a command is too long for one key operation. `bytes` is the total size of its words.
 pub fn is_long(words: &[Bytes], bytes: usize) -> bool {
     (words.len() > ITEMS_MAX || bytes > BYTES_MAX)
         && form(words).is_some_and(|(first, size, _)| {
@@ -105,7 +105,7 @@ fn refused(error: Vec<u8>, has_written: bool) -> Result<Reply> {
     ))
 }
 
-/// Runs a command that writes more than fits one step of a core.
+/// Runs a command as a transaction, because it writes more than a core can do in one step.
 pub async fn as_transaction(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     together::run(client, words, true, |client, words| {
         async { Ok(Reply::Raw(client.alone(words.to_vec()).await?.into())) }.boxed_local()

@@ -18,7 +18,7 @@ use super::server::unknown_part;
 use super::shared::Shared;
 use super::words::{is, matches};
 
-/// The commands, with their number of words.
+/// The names of the pub/sub commands, each with its arity (its number of words).
 pub const COMMANDS: &[(&str, i32)] = &[
     ("psubscribe", -2),
     ("publish", 3),
@@ -266,7 +266,8 @@ pub fn changes_subscriptions(name: &[u8]) -> bool {
     all.iter().any(|own| is(name, own))
 }
 
-/// The error for a command that a subscribed RESP2 client cannot use: it could not tell the reply from a message.
+/// Returns an error reply if the client is a RESP2 subscriber and may not use the command `name`. Such a client could not
+/// tell the command's reply from a published message.
 pub fn refusal(client: &Client, name: &[u8]) -> Option<Reply> {
     let is_allowed = !client.is_only_subscriber()
         || changes_subscriptions(name)

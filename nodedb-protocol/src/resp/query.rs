@@ -23,7 +23,7 @@ pub enum Table {
     Keys,
     Items,
     Scores,
-    /// Deleted keys whose items still exist.
+    /// The table of deleted keys whose items still exist.
     Dropped,
 }
 
@@ -49,13 +49,14 @@ pub enum Query {
     AllKeys,
     /// The first `$1` keys with their types.
     FirstKeys,
-    /// The same after the key `$2`.
+    /// Reads the next `$1` keys after the key `$2`, with their types.
     NextKeys,
     /// The names and values of the items of the key `$1`.
     AllItems,
     /// The names and scores of the members of the sorted set `$1`.
     AllMembers,
-    /// The names and values of up to `$5` entries, from `$3` to `$4`, of the stream with the key `$1` and the id `$2`.
+    /// Reads the names and values of up to `$5` stream entries with ids from `$3` to `$4`. The stream has the key `$1` and
+    /// the id `$2`.
     Entries {
         descends: bool,
     },
@@ -63,26 +64,28 @@ pub enum Query {
     SortedSet,
     /// Reads members of the sorted set with the key `$1` and the id `$2`.
     Members(Output, Filter),
-    /// Up to `$1` keys, with their ids, that were deleted at least a minute ago. Until then commands may still read
-    /// their items.
+    /// Reads up to `$1` keys, with their ids, that were deleted at least a minute ago. During that minute, commands may
+    /// still read their items.
     DroppedKeys,
     /// Deletes the rows with the key `$1` and the id `$2`.
     DeleteKey(Table),
     DeleteAll(Table),
 }
 
-/// What a query returns of the members of a sorted set.
+/// The result that a query on the members of a sorted set returns: a count, a score, or the ordered members.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Output {
     Count,
     Score,
-    /// Names and scores in the set's order. The limit and the offset follow the parameters of the filter.
+    /// The members' names and scores, in the order of the set. The limit and the offset are the parameters after those of
+    /// the filter.
     Ordered {
         descends: bool,
     },
 }
 
-/// Conditions on the members of a sorted set. Each takes one parameter from `$3` on, those on the score first.
+/// Conditions on the members of a sorted set. Each condition takes one parameter, starting at `$3`. The conditions on the
+/// score come first.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Filter {
     pub score: [Option<Comparison>; 2],

@@ -23,12 +23,12 @@ struct Set {
     length: i64,
 }
 
-/// What a command needs of a set.
+/// The result of looking up the data that a command needs from a large sorted set.
 pub enum Found {
     Reply(Reply),
-    /// Members, for the command with these words.
+    /// The members that the command needs, and the call to run on just these members.
     Members(Vec<Item>, Call),
-    /// All members.
+    /// The command needs all members of the set.
     All,
 }
 
@@ -156,7 +156,7 @@ fn by_name(score: f64, low: &[u8], high: &[u8]) -> Condition {
     (Filter { score, name }, parameters)
 }
 
-/// Looks for what a command needs. Its words are known to be right.
+/// Queries a large sorted set for the members that a command needs. The command's arguments must already be validated.
 pub async fn find(client: &mut Client, call: &Call) -> Result<Found> {
     let name = call.word(0).to_ascii_lowercase();
     let Some(set) = Set::open(client, &call.words[1]).await? else {

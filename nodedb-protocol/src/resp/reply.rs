@@ -20,21 +20,21 @@ pub enum Version {
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum Reply {
-    /// `+OK` and the like.
+    /// A simple status reply, such as `+OK`.
     Status(&'static str),
-    /// With its code in front: `ERR …`.
+    /// An error reply. Its text begins with the error code, as in `ERR …`.
     Error(Cow<'static, str>),
     Integer(i64),
     Bulk(Vec<u8>),
     Double(f64),
     Null,
-    /// Nothing where an array could be.
+    /// The null reply of a command that otherwise returns an array.
     NullArray,
     Array(Vec<Reply>),
     Set(Vec<Reply>),
     Push(Vec<Reply>),
     Map(Vec<(Reply, Reply)>),
-    /// Encoded already.
+    /// A reply that is already encoded.
     Raw(Box<[u8]>),
 }
 
@@ -127,7 +127,8 @@ fn several(kind: u8, items: &[Reply], version: Version, out: &mut Vec<u8>) {
     }
 }
 
-/// The number behind the type of a reply; `at` moves behind its line.
+/// Parses the number that follows the type byte at `at` in an encoded reply, such as the length of an array. Advances `at`
+/// to the next line.
 pub fn header(reply: &[u8], at: &mut usize) -> Option<i64> {
     let line = reply.get(*at + 1..)?;
     let end = line.iter().position(|byte| *byte == b'\r')?;
@@ -135,7 +136,7 @@ pub fn header(reply: &[u8], at: &mut usize) -> Option<i64> {
     super::words::exact_integer(&line[..end])
 }
 
-/// One array of what encoded arrays hold.
+/// Concatenates the elements of several encoded arrays into one array reply.
 pub fn joined(arrays: &[Vec<u8>]) -> Reply {
     let (mut count, mut items) = (0, Vec::new());
     for array in arrays {
@@ -168,7 +169,7 @@ pub fn put_integer(n: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(&digits[at..]);
 }
 
-/// A double with as many digits as tell it from others: `3`, `0.1`, `1e+30`, `inf`.
+/// Formats a double with just enough digits to identify it: `3`, `0.1`, `1e+30`, `inf`.
 pub fn shown(x: f64) -> String {
     if x.is_infinite() {
         return if x > 0.0 { "inf" } else { "-inf" }.to_owned();

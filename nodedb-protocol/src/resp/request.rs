@@ -12,21 +12,22 @@ use smallvec::SmallVec;
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub words: usize,
-    /// Of one word.
+    /// The maximum size of one word of the request, in bytes.
     pub bytes: usize,
 }
 
-/// Before a client is known.
+/// The request limits for a client that has not authenticated yet.
 pub const UNKNOWN: Limits = Limits {
     words: 10,
     bytes: 16 << 10,
 };
-/// Afterwards. A word that is a little longer than a value may be is read, to be refused by its command.
+/// The request limits for an authenticated client. They admit a word that is slightly longer than the largest value, so
+/// that its command can refuse it.
 pub const KNOWN: Limits = Limits {
     words: 1 << 20,
     bytes: REQUEST_BYTES_MAX,
 };
-/// Bytes of a request, whatever its words.
+/// The maximum total size of a request, in bytes.
 pub const REQUEST_BYTES_MAX: usize = nodedb_types::limits::VALUE_BYTES_MAX + (1 << 20);
 /// Bytes of a line.
 const LINE_MAX: usize = 64 << 10;
@@ -34,10 +35,11 @@ const LINE_MAX: usize = 64 << 10;
 /// A request: the command and its arguments.
 pub type Words = Arc<[Bytes]>;
 
-/// What is wrong with a request. The connection ends after it.
+/// The message of a protocol error in a request. The connection ends after it.
 pub type Broken = String;
 
-/// Finds requests in what has arrived. What it has read of a request it does not read again.
+/// An incremental parser of RESP requests. It remembers its progress in an incomplete request, so that no input is parsed
+/// twice.
 #[derive(Default)]
 pub struct Parser {
     /// An array of which a part is there.
@@ -59,7 +61,7 @@ struct Partial {
 }
 
 impl Parser {
-    /// The next request; `None` while not all of it is there. An empty one says nothing.
+    /// Takes the next request from the buffer, or returns `None` if it is still incomplete. Empty requests are skipped.
     pub fn next(&mut self, buffer: &mut BytesMut, limits: Limits) -> Result<Option<Words>, Broken> {
         loop {
             let words = match buffer.first() {

@@ -22,7 +22,8 @@ const CURSORS_MAX: u64 = 10_000;
 const COUNT: i64 = 10;
 const COUNT_MAX: i64 = 10_000;
 
-/// Where scans go on. A cursor stands for a key, so only the connections of the role that got it can use it.
+/// The positions at which `SCAN` cursors resume. A cursor represents a key, so only connections of the role that received
+/// it can use it.
 #[derive(Default)]
 pub struct Cursors(Mutex<Positions>);
 
@@ -77,7 +78,7 @@ async fn matching(
     client.compute(select).await
 }
 
-/// Answers a command on all keys.
+/// Answers a command that concerns all keys of a database, such as `KEYS` or `DBSIZE`.
 pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result<Reply> {
     match name {
         b"keys" => {
@@ -106,7 +107,7 @@ pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result
     }
 }
 
-/// The keys of a database, and how many of them expire.
+/// Returns the number of keys in a database, and the number of keys with an expiry time.
 pub async fn counts(client: &mut Client, database: usize) -> Result<(i64, i64)> {
     let (_, has_tables) = client.opened(database)?;
     if !has_tables {

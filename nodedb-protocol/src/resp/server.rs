@@ -10,7 +10,7 @@ use super::reply::Reply;
 use super::words::{is, matches};
 use super::{blocking, multi_key, pubsub, scan};
 
-/// The version of Redis whose commands and answers these are.
+/// The version of Redis whose commands and replies the server emulates.
 pub const REDIS_VERSION: &str = "7.0.15";
 
 /// Commands beside those on keys, with their number of words.

@@ -14,7 +14,7 @@ use crate::shared::Listening;
 pub(super) struct Shared {
     /// The cursors of `SCAN`.
     pub scans: Cursors,
-    /// The missing keys of `WATCH`.
+    /// The keys that clients `WATCH` and that did not exist at that time.
     pub watches: Arc<Watches>,
     /// The clients that wait in blocking commands.
     pub waiters: Arc<Waiters>,
@@ -23,7 +23,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// The state of a node, which the first call creates.
+    /// Returns the RESP state of a node, and creates it on the first call.
     pub fn of(node: &Node) -> &Shared {
         let shared = node.shared().resp.get_or_init(|| Box::<Shared>::default());
         shared.downcast_ref().expect("only this function sets it")

@@ -18,7 +18,7 @@ struct Options {
     increments: bool,
 }
 
-/// The number of options before the first score.
+/// Counts the options, such as `NX` or `CH`, that precede the first score of a `ZADD`.
 pub fn options_of(words: &[Bytes]) -> usize {
     let known = ["nx", "xx", "gt", "lt", "ch", "incr"];
     let is_option = |word: &&Bytes| known.iter().any(|option| is(word, option));

@@ -14,7 +14,7 @@ use super::multi_key;
 use super::reply::{Reply, Version};
 use super::words::{Call, integer, is, syntax};
 
-/// Milliseconds in the high half, the sequence number in the low half.
+/// The id of a stream entry: milliseconds in the high 64 bits, and the sequence number in the low 64 bits.
 pub type Id = u128;
 
 /// Most entries that a key operation lists. Beyond it a query for the needed ones is cheaper.
@@ -24,7 +24,7 @@ fn id_of(ms: u64, sequence: u64) -> Id {
     Id::from(ms) << 64 | Id::from(sequence)
 }
 
-/// The id in the name of an item.
+/// Decodes the id of a stream entry from its item name.
 pub fn decode_id(bytes: &[u8]) -> Id {
     bytes.try_into().map_or(0, Id::from_be_bytes)
 }
@@ -37,7 +37,7 @@ pub fn id_text(id: Id) -> String {
     format!("{}-{}", id >> 64, id as u64)
 }
 
-/// `ms-sequence`, or `ms` with this sequence number.
+/// Parses a stream id of the form `ms-sequence` or `ms`. The second form gets `sequence` as its sequence number.
 pub fn parse_id(text: &[u8], sequence: u64) -> Answer<Id> {
     let parsed = std::str::from_utf8(text).ok().and_then(|text| {
         Some(match text.split_once('-') {
@@ -83,7 +83,7 @@ pub struct Range {
 }
 
 impl Range {
-    /// `id` is below the greatest id.
+    /// Creates the range of up to `count` entries after `id`. `id` must be less than `Id::MAX`.
     pub fn after(id: Id, count: usize) -> Range {
         Range {
             ids: id + 1..=Id::MAX,

@@ -15,7 +15,8 @@ enum Expiry {
     At(i64),
 }
 
-/// A moment or a span that a command gives, as microseconds since 1970. `unit`: milliseconds. `is_span`: from now on.
+/// Parses the expiry argument at position `at` into microseconds since 1970. `unit` is the number of milliseconds per unit
+/// of the argument. If `now_ms` is given, the argument is relative to that time.
 pub fn moment(call: &Call, at: usize, unit: i64, now_ms: Option<i64>) -> Answer<i64> {
     let given = integer(call.word(at))?;
     let ms = given.checked_mul(unit);
@@ -59,7 +60,7 @@ pub fn get(keys: &mut Keys<'_>, call: &Call) -> Answer {
     Ok(found.map_or(Reply::Null, |entry| Reply::Bulk(entry.value)))
 }
 
-/// `MGET` for one key: what is no string is nothing.
+/// Runs `MGET` for one key. The reply is null if the key does not hold a string.
 pub fn get_if_string(keys: &mut Keys<'_>, call: &Call) -> Answer {
     let found = keys.find(call.word(1))?;
     let found = found.filter(|entry| entry.kind == Kind::String);

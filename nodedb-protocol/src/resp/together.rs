@@ -8,18 +8,19 @@ use super::connection::Client;
 use super::reply::Reply;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
 
-/// Times that a transaction begins again when others were in the way.
+/// The maximum number of attempts of a transaction that keeps conflicting with other transactions.
 pub const TRIES_MAX: u32 = 100;
 
-/// The steps of a command.
+/// The function that runs the steps of a command inside a transaction.
 pub type Steps = for<'a> fn(&'a mut Client, &'a [Bytes]) -> LocalBoxFuture<'a, Result<Reply>>;
 
-/// Whether a transaction has only met others, so that it can run again.
+/// Whether a failure is a serialization failure or a deadlock, so that the transaction can be retried.
 pub fn is_in_the_way(failure: &Failure) -> bool {
     [SqlState::SerializationFailure, SqlState::DeadlockDetected].contains(&failure.code())
 }
 
-/// Runs the steps of a command. What it has written counts only if it does not answer with an error.
+/// Runs the steps of a command as a transaction, and retries it after a conflict unless the client is in a transaction
+/// already. Its writes take effect only if its reply is not an error.
 pub async fn run(
     client: &mut Client,
     words: &[Bytes],

@@ -26,7 +26,7 @@ pub struct Waiters {
     last_ticket: AtomicU64,
 }
 
-/// One client's registration. It ends when this is dropped.
+/// The registration of one client that waits for keys in a blocking command. Dropping it unregisters the client.
 pub struct Waiter {
     waiters: Arc<Waiters>,
     places: Vec<Place>,

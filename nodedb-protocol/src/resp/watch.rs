@@ -51,7 +51,8 @@ impl Watches {
         }
     }
 
-    /// The key operation of a command on a key, so that those who watch the key learn of its writes.
+    /// Wraps a key operation so that it records writes to `key`, if a client watches that key as missing. Otherwise returns
+    /// the operation unchanged.
     pub(super) fn observed(
         &self,
         database: usize,

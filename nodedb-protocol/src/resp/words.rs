@@ -10,7 +10,7 @@ use nodedb_types::budget;
 use super::keys::{Answer, fail};
 use super::reply::Version;
 
-/// The seeds of a client's requests: numbers of the commit clock, of which it takes some at a time.
+/// Supplies a unique seed for each request of a client. The seeds are numbers from the commit clock, reserved in blocks.
 #[derive(Default)]
 pub struct Seeds(Cell<(u64, u64)>);
 
@@ -28,22 +28,24 @@ impl Seeds {
     }
 }
 
-/// A request, and what its outcome depends on besides the rows.
+/// A Redis request, with the inputs other than the stored rows that its outcome depends on, such as the protocol version
+/// and a seed.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// From the command on.
+    /// The words of the request: the command name, followed by its arguments.
     pub words: Arc<[Bytes]>,
     pub version: Version,
-    /// Another one for each request.
+    /// A number that is different for each request.
     pub seed: u64,
-    /// Others take effect with it, so it cannot be left for later.
+    /// Whether the command takes effect atomically with other commands, so that it cannot be postponed.
     pub is_together: bool,
-    /// It is one of several keys of a command that writes all of them or none.
+    /// Whether this call handles one key of a multi-key command that must write all its keys or none.
     pub is_part: bool,
 }
 
 impl Call {
-    /// The word at a place; the table of commands has checked how many there are.
+    /// Returns the word at position `at`, where the command name is 0. The number of words has already been checked against
+    /// the command's arity.
     pub fn word(&self, at: usize) -> &[u8] {
         self.words.get(at).map_or(&b""[..], |word| &word[..])
     }
@@ -52,12 +54,12 @@ impl Call {
         self.words.len()
     }
 
-    /// Words from a place on.
+    /// Returns the words from position `from` to the end.
     pub fn rest(&self, from: usize) -> &[Bytes] {
         self.words.get(from..).unwrap_or_default()
     }
 
-    /// The same with other words.
+    /// Returns a copy of the call with different words.
     pub fn with(&self, words: impl IntoIterator<Item = Bytes>) -> Call {
         Call {
             words: words.into_iter().collect(),
@@ -89,7 +91,7 @@ pub fn syntax<T>() -> Answer<T> {
     fail("ERR syntax error")
 }
 
-/// An integer as it is written back: without blanks, signs or zeros that say nothing.
+/// Parses an integer in canonical form. Returns `None` if it has blanks, a plus sign or leading zeros, or is `-0`.
 pub fn exact_integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let is_plain = match digits {
@@ -108,7 +110,7 @@ pub fn integer(text: &[u8]) -> Answer<i64> {
     }
 }
 
-/// A number that may be infinite.
+/// Parses a floating-point number. Infinity is accepted.
 pub fn float(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     let begins = text.trim_start_matches(['+', '-']).chars().next()?;
@@ -123,8 +125,8 @@ fn is_infinity(text: &str) -> bool {
     text == "inf" || text == "infinity"
 }
 
-/// Places from `start` to `end`, which count from the end where they are negative, of something with `length`
-/// places. Empty where there is none between them.
+/// Converts the inclusive Redis indexes `start` and `end` to a range within `length` elements. Negative indexes count from
+/// the end. The range is empty if no element lies between them.
 pub fn range(start: i64, end: i64, length: usize) -> std::ops::Range<usize> {
     let length = length as i64;
     let from_end = |at: i64| {

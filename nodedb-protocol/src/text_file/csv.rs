@@ -10,13 +10,13 @@ use nodedb_types::Result;
 
 use super::{FIELDS_MAX, Lines, malformed, too_many_columns, utf8};
 
-/// `None` is NULL.
+/// The bytes of a CSV field. `None` is NULL.
 pub type Field = Option<Vec<u8>>;
 
 /// What may stand between the fields of a header without a comma, as programs in other locales write it.
 const OTHER_DELIMITERS: [u8; 2] = [b';', b'\t'];
 
-/// Records; a quoted field may span lines.
+/// A reader of CSV or TSV records. A quoted field may span lines.
 pub struct Records<R> {
     lines: Lines<R>,
     delimiter: u8,
@@ -30,7 +30,7 @@ pub struct Records<R> {
 }
 
 impl<R: BufRead> Records<R> {
-    /// Reads the header. Returns the records behind it and the names in it.
+    /// Reads the header. Returns a reader for the records that follow it, and the column names.
     pub fn open(lines: Lines<R>, delimiter: u8) -> Result<(Records<R>, Vec<String>)> {
         let mut records = Records {
             lines,
@@ -54,7 +54,8 @@ impl<R: BufRead> Records<R> {
         Ok((records, names))
     }
 
-    /// The next record. Empty lines are skipped, but between the records of a single column they are NULLs.
+    /// Reads the next record. Empty lines are skipped, except in a file with a single column, where an empty line between
+    /// records is a NULL.
     pub fn next_record(&mut self) -> Result<Option<Vec<Field>>> {
         if !self.skip_empty_lines()? {
             return Ok(None);

@@ -10,7 +10,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
 /// Characters of a value that a message shows.
 const SHOWN_MAX: usize = 60;
 
-/// Casts a text. Fails with 22000 if the value would not be the one that is written.
+/// Parses a text as a value of type `to`. Fails with 22000 if the type would round or truncate the value.
 pub fn parse(written: &str, to: &DataType) -> Result<Value> {
     let value = text::parse(written, to)?;
     match loss(written, &value, to) {
@@ -19,7 +19,7 @@ pub fn parse(written: &str, to: &DataType) -> Result<Value> {
     }
 }
 
-/// The 22000 of a type that would lose a part of a text.
+/// Creates the 22000 error for a type that would lose a part (`lost`) of the text `written`.
 pub(super) fn changed(type_name: &str, lost: &str, written: &str) -> Failure {
     let shown: String = written.chars().take(SHOWN_MAX).collect();
     let message = format!("type {type_name} cannot hold {lost} of \"{shown}\"");
@@ -27,7 +27,7 @@ pub(super) fn changed(type_name: &str, lost: &str, written: &str) -> Failure {
         .with_hint("Use a type that holds the value, or COPY, which converts it as a cast does.")
 }
 
-/// Whether a type can change a value that it accepts.
+/// Whether a type can round or truncate a value that it accepts.
 pub fn may_change(to: &DataType) -> bool {
     use DataType::{Array, Float4, Float8, Jsonb, Numeric, Text, WideNumeric};
     match to {
@@ -37,7 +37,8 @@ pub fn may_change(to: &DataType) -> bool {
     }
 }
 
-/// Like [`parse`], for a text that another reader casts. That one reports a malformed text.
+/// Fails like [`parse`] if the type would round or truncate the text. It is for text that other code casts later, so
+/// malformed text is left for that code to report.
 pub fn check(written: &str, to: &DataType) -> Result<()> {
     // `now` and its like are not supported here, and the other reader may take them.
     let refusals = [SqlState::DataException, SqlState::FeatureNotSupported];

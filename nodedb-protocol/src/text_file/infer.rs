@@ -20,12 +20,12 @@ const EXACT_INTEGER_MAX: u64 = 1 << 53;
 /// Significant digits that every double in its normal range keeps.
 const EXACT_DIGITS_MAX: usize = 15;
 
-/// What a value is written as.
+/// The syntactic form of a value in a text file: a CSV field, or a kind of JSON value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Written {
     /// A field of CSV, which may mean any type.
     Field,
-    /// The kinds of JSON.
+    /// A JSON string.
     String,
     Number,
     Bool,
@@ -43,7 +43,7 @@ impl Written {
         }
     }
 
-    /// Whether a text has the form of a type, and loses nothing as a value of it. It may still be out of range.
+    /// Whether `text` has the syntax of `data_type` and converts to it without loss. It may still be out of range.
     pub fn suits(self, text: &str, data_type: &DataType) -> bool {
         use Written::{Bool, Field, Number, String};
         match (data_type, self) {
@@ -64,7 +64,7 @@ impl Written {
     }
 }
 
-/// What the values of a column have been so far.
+/// The state of type inference for one column, based on the values seen so far.
 #[derive(Default)]
 pub(super) struct Guess {
     /// `None` before the first value. Values of several kinds count as nested.

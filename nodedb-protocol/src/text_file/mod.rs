@@ -44,17 +44,17 @@ fn unreadable(error: std::io::Error) -> Failure {
         .unwrap_or_else(|error| malformed(error.to_string()))
 }
 
-/// Lines of a text.
+/// A reader of the lines of a text file.
 pub struct Lines<R> {
     source: R,
-    /// Of the line that was read last; the first is 1.
+    /// The number of the line that was read last, starting at 1.
     pub number: u64,
-    /// By default, what fits into a message.
+    /// The maximum size of a record, in bytes. The default is the maximum size of a message.
     pub record_bytes_max: usize,
 }
 
 impl<R: BufRead> Lines<R> {
-    /// Skips a byte order mark. Fails for text in UTF-16, which has another.
+    /// Creates a line reader, and skips a UTF-8 byte order mark. Fails if the text begins with a UTF-16 byte order mark.
     pub fn new(mut source: R) -> Result<Lines<R>> {
         let first = source.fill_buf().map_err(unreadable)?;
         if first.starts_with(b"\xff\xfe") || first.starts_with(b"\xfe\xff") {
@@ -72,7 +72,7 @@ impl<R: BufRead> Lines<R> {
         })
     }
 
-    /// Adds the next line to a record, with its end; false when there is none.
+    /// Appends the next line to `record`, including its line ending. Returns false at the end of the input.
     pub fn add_to(&mut self, record: &mut Vec<u8>) -> Result<bool> {
         let room = (self.record_bytes_max + 1).saturating_sub(record.len()) as u64;
         let read = (&mut self.source).take(room).read_until(b'\n', record);
@@ -89,7 +89,7 @@ impl<R: BufRead> Lines<R> {
     }
 }
 
-/// A line or a field as text.
+/// Decodes a line or a field as UTF-8.
 pub fn utf8(bytes: &[u8]) -> Result<&str> {
     std::str::from_utf8(bytes).map_err(|error| {
         malformed(format!("invalid UTF-8 after {} bytes", error.valid_up_to()))

@@ -32,7 +32,8 @@ pub fn members(object: &str) -> Result<Vec<(String, &str)>> {
     Ok(members)
 }
 
-/// Puts a member's value at its place. Fails if the object has had that member before.
+/// Stores the value of an object's member in the slot `place`. Fails if the slot is already filled, which means that the
+/// object has the member twice.
 pub fn place<'a>(place: &mut Option<&'a str>, name: &str, value: &'a str) -> Result<()> {
     match place.replace(value) {
         None => Ok(()),
@@ -63,7 +64,7 @@ fn split_at(text: &str, separator: u8) -> Option<(&str, Option<&str>)> {
     (depth == 0 && !in_string).then(|| (text.trim(), None))
 }
 
-/// The text of a JSON value as a value of a column.
+/// Converts the text of a JSON value to a value of a column's type.
 pub fn value_of(written: &str, data_type: &DataType) -> Result<Value> {
     match text_of(written, data_type)? {
         Some(text) => exact::parse(&text, data_type),
@@ -71,7 +72,7 @@ pub fn value_of(written: &str, data_type: &DataType) -> Result<Value> {
     }
 }
 
-/// The same as the text that the column's type reads. `None` is NULL.
+/// Converts the text of a JSON value to the input text of a column's type. Returns `None` for NULL.
 pub fn text_of<'a>(written: &'a str, data_type: &DataType) -> Result<Option<Cow<'a, str>>> {
     match written {
         "null" => return Ok(None),
@@ -87,7 +88,8 @@ pub fn text_of<'a>(written: &'a str, data_type: &DataType) -> Result<Option<Cow<
     }))
 }
 
-/// Fails if a declared column of a collection of documents would change the member that it takes.
+/// Checks a JSON object for a document collection. Fails if a `declared` column would round or truncate the member that it
+/// stores.
 pub fn check_document(object: &str, declared: &[(String, Shape)]) -> Result<()> {
     let is_cast = |of: &Shape| of.may_change() && !of.written_as().is_json();
     if !declared.iter().any(|(_, of)| is_cast(of)) {

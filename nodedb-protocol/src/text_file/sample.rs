@@ -8,7 +8,7 @@ use super::csv::Records;
 use super::infer::{Guess, Written};
 use super::{FIELDS_MAX, Lines, TextFormat, malformed, ndjson, too_many_columns, utf8};
 
-/// Rows that tell the types of the columns, of all files together; and those of each file at the least.
+/// The number of rows that are sampled to infer the column types, over all files together.
 pub const SAMPLE_ROWS: usize = 20_000;
 const FILE_SAMPLE_ROWS_MIN: usize = 256;
 /// Bounds the memory for the names of columns.
@@ -18,11 +18,11 @@ pub type Source = Lines<Box<dyn BufRead + Send>>;
 
 type Fields = Records<Box<dyn BufRead + Send>>;
 
-/// Reads rows one after the other.
+/// Reads the rows of a CSV, TSV or NDJSON file in order.
 pub enum Reader {
-    /// With the names of the header.
+    /// A reader of CSV or TSV records, with the column names from the header.
     Fields(Fields, Vec<String>),
-    /// With the line that was read last.
+    /// A reader of NDJSON objects, with the line that was read last.
     Objects(Source, Vec<u8>),
 }
 
@@ -61,7 +61,7 @@ pub fn next_object<'l>(
     members.map(Some)
 }
 
-/// The position of a name that is probably at `guess`, as rows mostly have their members in one order.
+/// Finds the position of `name` in `names`. It tries `guess` first, because most rows list their members in the same order.
 pub fn position(names: &[String], name: &str, guess: usize) -> Option<usize> {
     match names.get(guess).is_some_and(|known| known == name) {
         true => Some(guess),
@@ -69,7 +69,7 @@ pub fn position(names: &[String], name: &str, guess: usize) -> Option<usize> {
     }
 }
 
-/// What the first rows of files say of their columns.
+/// The column names and types that are inferred from the first rows of one or more files.
 #[derive(Default)]
 pub struct Sample {
     names: Vec<String>,
@@ -78,13 +78,13 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Looks at the first rows of a file.
+    /// Adds the first rows of a file to the sample.
     pub fn add(&mut self, lines: Source, format: TextFormat) -> Result<()> {
         let most = SAMPLE_ROWS.saturating_sub(self.rows);
         self.add_rows(lines, format, most.max(FILE_SAMPLE_ROWS_MIN))
     }
 
-    /// Looks at so many rows of a file at most.
+    /// Adds up to `most` rows of a file to the sample.
     pub fn add_rows(&mut self, lines: Source, format: TextFormat, most: usize) -> Result<()> {
         let mut reader = Reader::new(lines, format)?;
         let mut places = Vec::new();
@@ -147,7 +147,7 @@ impl Sample {
         Ok(self.names.len() - 1)
     }
 
-    /// The rows that it has looked at.
+    /// Returns the number of rows sampled so far.
     pub fn rows(&self) -> usize {
         self.rows
     }
@@ -158,7 +158,7 @@ impl Sample {
     }
 }
 
-/// The same failure with the number of its row, from 1.
+/// Returns a copy of a failure whose message begins with the row number. Rows count from 1.
 pub fn in_row(number: usize, failure: &Failure) -> Failure {
     let message = format!("row {number}: {}", failure.message());
     let numbered = Failure::new(failure.code(), message);
@@ -168,7 +168,8 @@ pub fn in_row(number: usize, failure: &Failure) -> Failure {
     }
 }
 
-/// Where the column at a position of one list of names is in another. The second of a name matches the second.
+/// Finds the position in `others` of the column `names[at]`. For a duplicate name, its nth occurrence in `names` matches
+/// its nth occurrence in `others`.
 pub fn place_of(names: &[String], at: usize, others: &[String]) -> Option<usize> {
     let is_alike = |other: &String| *other == names[at];
     let before = names[..at].iter().filter(|name| is_alike(name)).count();

@@ -11,10 +11,11 @@ use super::exact;
 const TEXT: DataType = DataType::Text(None);
 const TEXTS: DataType = DataType::Array(Element::Text(None));
 
-/// The type of a column with all its parts.
+/// A column's type as an import needs it to detect lossy casts. Unlike a `DataType`, it identifies `name` and `"char"`, and
+/// includes the fields of a composite type.
 #[derive(Clone)]
 pub enum Shape {
-    /// [`exact`] knows all about it.
+    /// A type that [`exact`] can check from its `DataType` alone.
     Plain(DataType),
     Name,
     Char,
@@ -28,7 +29,7 @@ impl Shape {
         cutting.unwrap_or_else(|| Shape::of_type(column.data_type))
     }
 
-    /// Of a built-in type, by its OID and modifier in `pg_attribute`.
+    /// Returns the shape of a built-in type, given its OID and its modifier from `pg_attribute`.
     pub fn of_oid(oid: u32, modifier: i32) -> Option<Shape> {
         let plain = || Some(nodedb_query::sized(DataType::from_oid(oid)?, modifier));
         let cutting = CatalogType::from_oid(oid).and_then(Shape::cutting);
@@ -56,7 +57,7 @@ impl Shape {
         }
     }
 
-    /// A type whose text has the same form.
+    /// Returns a `DataType` whose values have the same text syntax as those of this shape.
     pub fn written_as(&self) -> DataType {
         match self {
             Shape::Plain(of) => *of,
@@ -65,7 +66,7 @@ impl Shape {
         }
     }
 
-    /// Like [`exact::may_change`].
+    /// Whether the type can round or truncate a value that it accepts. See [`exact::may_change`].
     pub fn may_change(&self) -> bool {
         match self {
             Shape::Plain(of) => exact::may_change(of),
@@ -73,7 +74,7 @@ impl Shape {
         }
     }
 
-    /// Like [`exact::check`].
+    /// Fails if the type would round or truncate the text `written`. See [`exact::check`].
     pub fn check(&self, written: &str) -> Result<()> {
         match self {
             Shape::Plain(of) => exact::check(written, of),

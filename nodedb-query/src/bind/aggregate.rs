@@ -27,19 +27,19 @@ use super::name::Scope;
 use super::select::sort_key;
 use super::{Binder, Clause, type_of};
 
-/// Aggregate calls met so far, each a column.
+/// The aggregate calls that the binder has found in a query so far. Each has its own column.
 #[derive(Default, Clone)]
 pub(super) struct Grouping {
     pub calls: Vec<(ColumnId, AggregateCall)>,
-    /// What `GROUPING()` asks about, with the column that stands for the call until then.
+    /// The `GROUPING()` calls found so far. Each has a placeholder column and the call's arguments.
     pub asked: Vec<(ColumnId, Vec<Expr>)>,
 }
 
-/// A query around the one that is bound.
+/// An outer query that encloses the query being bound.
 pub(super) struct Around {
-    /// How many scopes it sees, its own the last.
+    /// The number of scopes that the outer query can see. The last of them is its own.
     pub scopes: usize,
-    /// Set where it may have aggregates.
+    /// The outer query's aggregate calls. `None` if it cannot have aggregates at this point.
     pub grouping: Option<Grouping>,
 }
 
@@ -106,8 +106,8 @@ fn is_written_as(argument: &Expr, e: &Expr, kind: AggregateKind) -> bool {
         }
 }
 
-/// Whether a call means the function that has the name of a spatial aggregate. That takes two shapes or an array. Arrays
-/// that cannot have an aggregate inside are recognized later, by their type.
+/// Whether a call with the name of a spatial aggregate means the scalar function of that name, which takes two shapes or an
+/// array. This test is syntactic. Array arguments that cannot contain an aggregate are recognized later, by their type.
 pub(super) fn is_plain_call(aggregate: &Aggregate, call: &ast::Function) -> bool {
     let (AggregateKind::Shapes(_), ast::FunctionArguments::List(list)) =
         (aggregate.kind, &call.args)
@@ -388,8 +388,8 @@ impl Binder<'_> {
         })
     }
 
-    /// An aggregate's arguments and result; `grouping` is off meanwhile, so that one inside
-    /// another is refused.
+    /// Binds the arguments of an aggregate call and resolves its result type. `grouping` is unset meanwhile, so that a
+    /// nested aggregate is refused.
     pub(super) fn aggregate_parts(
         &mut self,
         name: &str,
@@ -537,7 +537,8 @@ impl Binder<'_> {
         Ok((arguments, returns))
     }
 
-    /// Puts the grouping above `input` and rewrites the expressions above it.
+    /// Puts an aggregation operator on top of `input`, and rewrites the expressions in `above` to refer to its output
+    /// columns.
     pub(super) fn aggregate(
         &mut self,
         input: Rel,

@@ -16,7 +16,7 @@ use super::name::fold_case;
 use super::record::call;
 use super::{Binder, type_of};
 
-/// What stands in `ARRAY[…]`.
+/// Returns the elements of an `ARRAY[…]` constructor, or `None` for any other expression.
 pub(super) fn items_of(e: &ast::Expr) -> Option<&[ast::Expr]> {
     match e {
         ast::Expr::Array(array) => Some(&array.elem),
@@ -50,7 +50,7 @@ fn int(n: i32) -> Expr {
 }
 
 impl Binder<'_> {
-    /// `ARRAY[…]`, of the common type of its elements.
+    /// Binds `ARRAY[…]`. The element type is the common type of the items.
     pub(super) fn array(
         &mut self,
         items: &[ast::Expr],
@@ -83,7 +83,7 @@ impl Binder<'_> {
         self.call(MADE, items, span)
     }
 
-    /// The arguments of a variadic parameter as its array.
+    /// Packs the arguments of a variadic parameter into an array.
     pub(super) fn packed(&mut self, items: Vec<Expr>, element: Element) -> Result<Expr> {
         let [function] = overloads(MADE) else {
             return Err(Failure::internal("arrays have one constructor"));
@@ -98,7 +98,7 @@ impl Binder<'_> {
         })
     }
 
-    /// `ARRAY[…]::type[]`: the cast is one of each element.
+    /// Binds `ARRAY[…]::type[]` by casting each element to the type.
     pub(super) fn array_of(&mut self, items: &[ast::Expr], element: Element) -> Result<Expr> {
         let returns = DataType::Array(element);
         let [function] = overloads(MADE) else {
@@ -134,8 +134,8 @@ impl Binder<'_> {
         })
     }
 
-    /// An operand that is to be an array, and the position of its first element. The integers of an
-    /// `int2vector` become one; their positions count from 0.
+    /// Binds an operand that is used as an array, and returns it with the subscript of its first element. An `int2vector`
+    /// is converted to an array of integers whose subscripts start at 0.
     pub(super) fn array_operand(&mut self, e: &ast::Expr) -> Result<(Expr, i32)> {
         let bound = self.expr(e)?;
         if self.shown_as(&bound) == Some(CatalogType::Name) {
@@ -241,7 +241,7 @@ impl Binder<'_> {
         Ok(value)
     }
 
-    /// A subscript of an array as an integer.
+    /// Converts an array subscript to `integer`.
     pub(super) fn position_in_array(&mut self, at: Expr) -> Result<Expr> {
         match type_of(&at) {
             Some(from) if !casts_on_assignment(from, DataType::Int4) && !self.is_field(&at) => {

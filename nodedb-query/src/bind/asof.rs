@@ -20,7 +20,8 @@ use sqlparser::ast;
 use super::Binder;
 use super::name::Scope;
 
-/// What the parser is given as MATCH_CONDITION: whether left rows without a match stay.
+/// Returns the kind of an `ASOF JOIN`, left or inner. It is encoded in the `MATCH_CONDITION` that is passed to the SQL
+/// parser.
 pub(super) fn kind(condition: &ast::Expr) -> Result<JoinKind> {
     if let Some(is_left) = nodedb_sql::extension::is_left_asof(condition) {
         return Ok(if is_left {
@@ -93,7 +94,8 @@ fn window(
     }
 }
 
-/// Columns behind this join are no longer those of a table, whose indexes could be asked.
+/// Detaches the relations in a scope from their table scans, because table indexes cannot be used on the output columns of
+/// an `ASOF JOIN`.
 pub(super) fn without_scans(scope: &mut Scope) {
     for relation in &mut scope.relations {
         relation.scan = None;
@@ -101,7 +103,8 @@ pub(super) fn without_scans(scope: &mut Scope) {
 }
 
 impl Binder<'_> {
-    /// `again`: the right side once more, with columns of its own.
+    /// Builds an `ASOF JOIN` from other relational operators. `again` is a second copy of the right side, with its own
+    /// column ids.
     pub(super) fn asof_join(
         &mut self,
         kind: JoinKind,

@@ -11,7 +11,7 @@ use super::{Binder, type_of};
 const NAMES: [&str; 5] = ["bucket_width", "ts", "timezone", "origin", "offset"];
 
 impl Binder<'_> {
-    /// A call of `time_bucket` with arguments by name; `None` when it has none, or is one of another function.
+    /// Binds a call of `time_bucket` with named arguments. Returns `None` for another function, or if no argument is named.
     pub(super) fn named_bucket(
         &mut self,
         name: &str,

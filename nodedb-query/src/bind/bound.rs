@@ -3,7 +3,8 @@
 use super::*;
 
 impl Bound {
-    /// Columns of a write's collection on which other keys depend, as its plans name them.
+    /// Returns the columns of the written table that other keys depend on, as listed in the write's plans. It is empty for
+    /// other statements.
     pub fn watched(&self) -> Arc<[usize]> {
         match &self.template {
             Template::Write(write) => write.watched(),
@@ -16,12 +17,12 @@ impl Bound {
         &self.parameters
     }
 
-    /// What a client is told that a parameter is, where it is not of its own type.
+    /// Returns, for each parameter, the type that is reported to the client if it differs from the internal type.
     pub fn parameters_shown(&self) -> &[Option<CatalogType>] {
         &self.parameters_shown
     }
 
-    /// The variable behind each parameter, after [`bind_with`].
+    /// Returns the variable that each parameter stands for, if the statement was bound with [`bind_with`].
     pub fn variable_uses(&self) -> &[VariableUse] {
         &self.variable_uses
     }
@@ -52,8 +53,8 @@ impl Bound {
         self.command
     }
 
-    /// About how much memory it takes, bytes. The text that it was bound from tells less: views and
-    /// CTEs are bound anew wherever they are named.
+    /// Estimates the memory of the bound statement, in bytes. The length of its SQL text is a poor guide, because views and
+    /// CTEs are bound again at each reference.
     pub fn bytes(&self) -> usize {
         self.parts * PART_BYTES
     }
@@ -63,22 +64,24 @@ impl Bound {
         &self.schema_versions
     }
 
-    /// Whether it belongs to the session that bound it: catalog tables show the session's settings.
+    /// Whether only the session that bound the statement may use it. This is so if it reads the catalog, whose tables show
+    /// the session's settings.
     pub fn is_of_session(&self) -> bool {
         self.reads_catalog
     }
 
-    /// Whether it reads a view with the tables' numbers of rows, which have to be counted before.
+    /// Whether the statement reads a view that shows the row counts of tables. The rows must be counted before it runs.
     pub fn shows_row_counts(&self) -> bool {
         self.shows_row_counts
     }
 
-    /// Whether row policies or a barrier view keep rows from its role. What its scans have looked at is then secret.
+    /// Whether row policies or a security barrier view hide rows from the statement's role. Information about the rows that
+    /// its scans examined must then stay secret.
     pub fn hides_rows(&self) -> bool {
         self.hides_rows
     }
 
-    /// One of the users' views that it reads or writes.
+    /// Returns the name of one user-defined view that the statement reads or writes, if there is any.
     pub fn view(&self) -> Option<&nodedb_types::RelationName> {
         self.view.as_ref()
     }
@@ -95,7 +98,7 @@ impl Bound {
         self.calls_sequences
     }
 
-    /// Whether it takes advisory locks, or gives them back.
+    /// Whether the statement acquires or releases advisory locks.
     pub fn takes_locks(&self) -> bool {
         self.takes_locks
     }
@@ -115,7 +118,8 @@ impl Bound {
         self.calls_routines
     }
 
-    /// For a `CALL`, the procedure. [`Bound::columns`] are its output parameters, and the plan gives its arguments.
+    /// Returns the procedure if the statement is a `CALL`. [`Bound::columns`] are then its output parameters, and the plan
+    /// computes its arguments.
     pub fn procedure(&self) -> Option<&ProcedureCall> {
         self.procedure.as_ref()
     }
@@ -128,8 +132,8 @@ impl Bound {
             .instantiate(&Given::new(parameters, environment))
     }
 
-    /// How the statement is kept up to date as a live query. `is_ordered`: the order of its rows matters to the client.
-    /// Fails with 0A000 unless it is a query without effects.
+    /// Plans the statement as a live query. `is_ordered` means that the row order matters to the client. Fails with 0A000
+    /// unless the statement is a query without side effects.
     pub fn live(
         &self,
         parameters: &[Value],
@@ -146,7 +150,8 @@ impl Bound {
         budget::scope(|| nodedb_planner::live::plan((**query).clone(), &given, is_ordered))
     }
 
-    /// The writes of its WITH clause and its subqueries that lock rows, in the order in which they run before it.
+    /// Returns the commands of the parts that run before the main statement, in execution order. These parts are the writes
+    /// in its `WITH` clause and its subqueries that lock rows.
     pub fn writes_before(&self) -> Vec<Command> {
         match &self.template {
             Template::Parts(parts, _) => parts.iter().map(|part| part.command).collect(),
@@ -168,8 +173,8 @@ impl Bound {
         }
     }
 
-    /// A plan for one of these writes, or for the statement behind them. Those before it have run, and
-    /// [`Environment::written`] has what they returned.
+    /// Plans the part at position `at` of [`Bound::writes_before`], or the main statement if `at` is past the last part.
+    /// The earlier parts must have run, and [`Environment::written`] must hold their results.
     pub fn instantiate_part(
         &self,
         at: usize,
@@ -187,7 +192,7 @@ impl Bound {
         }
     }
 
-    /// What one of the writes has returned, as [`Environment::written`] takes it.
+    /// Wraps the rows that the statement's part `at` returned as a table for [`Environment::written`].
     pub fn written(&self, at: usize, rows: Vec<RecordBatch>) -> Result<Arc<dyn VirtualTable>> {
         match &self.template {
             Template::Parts(parts, _) if at < parts.len() => Ok(parts[at].with_rows(rows)),
@@ -228,11 +233,11 @@ impl Template {
 }
 
 impl Bound {
-    /// The read of one row that the statement is, if it needs nothing but the row: no filter, and
-    /// columns alone to show, of types whose value is the same in a row and in Arrow. Its columns
-    /// are those of [`Bound::columns`]. It gives the rows that the plan would give.
+    /// Returns a direct request for one row, if the statement needs nothing else: it has no filter, and selects only
+    /// columns whose values are the same in a stored row and in Arrow. The request returns the same rows as the plan would,
+    /// with the columns of [`Bound::columns`].
     ///
-    /// `key_seed`, `shards`: as in [`Environment`].
+    /// `key_seed` and `shards` are as in [`Environment`].
     pub fn row_read(
         &self,
         parameters: &[Value],

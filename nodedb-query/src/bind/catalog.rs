@@ -21,7 +21,7 @@ use crate::catalog_tables as tables;
 const TEXT: DataType = DataType::Text(None);
 
 impl Binder<'_> {
-    /// A function that looks something up by OID.
+    /// Binds a call of a function that looks up a catalog object by OID. Returns `None` for other functions.
     pub(super) fn catalog_call(
         &mut self,
         name: &str,
@@ -146,7 +146,7 @@ impl Binder<'_> {
         self.call(name, named, Span::empty())
     }
 
-    /// Where a function that reads the catalog looks things up; `None` for any other.
+    /// Returns the catalog lookup that `function` needs when it runs, or `None` if it does not read the catalog.
     pub(super) fn access_lookup(&mut self, function: &Function) -> Option<SharedLookup> {
         let Kernel::Access(_) = function.kernel else {
             return None;
@@ -155,9 +155,10 @@ impl Binder<'_> {
         Some(Arc::new(Box::new(self.context.lookup())))
     }
 
-    /// The OID of the relation that a literal names, or is. `position`: its own in the statement.
+    /// Resolves a literal, either a relation name or a number, to the relation's OID. `position` is the literal's position
+    /// in the statement.
     ///
-    /// A view, a policy or a routine that is being defined depends on it.
+    /// A view, a policy or a routine that is being defined gets a dependency on the relation.
     pub(super) fn relation_oid(&mut self, text: &str, position: u32) -> Result<i64> {
         let (oid, name) = self.named_relation(text, position)?;
         let is_in_routine = self
@@ -170,7 +171,7 @@ impl Binder<'_> {
         Ok(oid)
     }
 
-    /// The OID that a text stands for, with the relation's name unless the text is a number.
+    /// Resolves a relation name or a number to an OID. Also returns the relation's name, unless the text is a number.
     pub(super) fn named_relation(
         &self,
         text: &str,

@@ -8,7 +8,8 @@ use sqlparser::tokenizer::Span;
 use super::{Binder, type_of};
 
 impl Binder<'_> {
-    /// The call on text that a call on a `citext` stands for. Other calls stay as they are.
+    /// Rewrites a pattern-matching call on a `citext` into the case-insensitive call on text. Returns the function name and
+    /// the arguments; other calls are returned unchanged.
     pub(super) fn without_case<'n>(
         &mut self,
         name: &'n str,

@@ -18,10 +18,10 @@ use super::record::call;
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Collation {
     Implicit(String),
-    /// It has parts with different implicit collations.
+    /// The expression combines parts with different implicit collations.
     Indeterminate,
     Explicit(String),
-    /// It has parts with different explicit collations.
+    /// The expression combines parts with different explicit collations.
     Conflict,
 }
 
@@ -55,7 +55,7 @@ pub(super) fn is_key(e: &Expr) -> bool {
     matches!(e, Expr::Call { function, .. } if function.name == KEY.name)
 }
 
-/// The text of an expression whose value is a collation key.
+/// Wraps an expression that yields a collation key in a call that recovers the text.
 pub(super) fn text_of_key(key: Expr) -> Expr {
     call(&TEXT_OF_KEY, vec![key], DataType::Text(None))
 }
@@ -83,7 +83,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Notes that a new column holds the values of expressions. Outside of their query its collation is implicit.
+    /// Records the collation of the new column `id`, derived from the expressions whose values it holds. An explicit
+    /// collation becomes implicit outside of their query.
     pub(super) fn inherit_collation<'e>(
         &mut self,
         id: ColumnId,
@@ -97,7 +98,7 @@ impl Binder<'_> {
         self.rows.collations.extend(found.map(|found| (id, found)));
     }
 
-    /// The same for the values of other columns.
+    /// Records the collation of the new column `id`, derived from the two columns whose values it holds.
     pub(super) fn unite_collations(&mut self, id: ColumnId, from: [ColumnId; 2]) {
         self.inherit_collation(id, &from.map(|id| Expr::column(id, DataType::Text(None))));
     }
@@ -140,8 +141,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Replaces texts that are to be ordered among each other by their collation keys. Returns whether it has: not for
-    /// other types, and not if they are ordered by code point.
+    /// Replaces text operands that are ordered against each other with their collation keys, and returns true. Returns
+    /// false and changes nothing for other types, or if the collation orders by code point.
     pub(super) fn apply_collation(&self, operands: &mut [Expr]) -> Result<bool> {
         let Some(found) = self.common_collation(&*operands) else {
             return Ok(false);

@@ -25,8 +25,8 @@ use super::resolution::policy_resolutions;
 use super::resolve::Resolver;
 use crate::context::BindContext;
 
-/// Checks the expressions of a new or changed collection. `before`: its definition so far.
-/// Fails with the SQLSTATE that PostgreSQL gives for one that cannot stand there.
+/// Validates the defaults, generated columns and CHECK constraints of a new or altered collection. `before` is its previous
+/// definition. An expression that is not allowed fails with the same SQLSTATE as in PostgreSQL.
 pub fn check_definitions(
     collection: &Arc<Collection>,
     before: Option<&Collection>,
@@ -52,7 +52,7 @@ pub fn check_definitions(
     }
 }
 
-/// Checks that the condition of a row policy is still understood.
+/// Checks that the stored condition of a row policy can still be bound.
 pub fn check_policy(
     collection: &Arc<Collection>,
     condition: &Condition,
@@ -64,8 +64,8 @@ pub fn check_policy(
     Ok(())
 }
 
-/// The condition of a new row policy, with its names resolved.
-/// Fails with the SQLSTATE that PostgreSQL gives for one that cannot stand there.
+/// Binds the condition of a new row policy, and returns it with resolved names. A condition that is not allowed fails with
+/// the same SQLSTATE as in PostgreSQL.
 pub fn policy_condition(
     collection: &Arc<Collection>,
     written: &ast::Expr,
@@ -113,7 +113,8 @@ pub fn policy_condition(
     ))
 }
 
-/// Checks an expression that gives a column of each row its new value. Returns whether it may give equal rows different ones.
+/// Validates the expression that computes a column's new value in each row. Returns true if it may give different values
+/// for equal rows, because it is volatile or calls a routine.
 pub fn check_transform(
     collection: &Arc<Collection>,
     expression: &str,
@@ -128,12 +129,12 @@ pub fn check_transform(
     }
 }
 
-/// The columns that the definition of a collection reads.
+/// The columns that a collection's CHECK constraints and generated columns read.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Reads {
-    /// Of each check constraint.
+    /// The columns that each CHECK constraint reads.
     pub checks: Vec<BTreeSet<usize>>,
-    /// Of each generated column, by its position.
+    /// The columns that each generated column reads, keyed by the position of the generated column.
     pub generated: BTreeMap<usize, BTreeSet<usize>>,
 }
 
@@ -149,9 +150,9 @@ pub fn reads_of(collection: &Arc<Collection>, context: &BindContext<'_>) -> Resu
     })
 }
 
-/// The types of the literals in a collection's checks, and of those in its generated columns and indexes, in their
-/// order. A quoted literal takes the type of the column beside it, so the answer can change with that column's type.
-/// `conditions`: those of the collection's partial indexes.
+/// Returns two ordered lists of literal types: one for a collection's checks, and one for its generated columns and
+/// indexes. A quoted literal takes the type of the column that it is used with, so altering that column's type can change
+/// the result. `conditions` are the predicates of the collection's partial indexes.
 pub fn literal_types(
     collection: &Arc<Collection>,
     conditions: &[String],
@@ -208,23 +209,24 @@ pub fn type_over(
     Ok(binder.resolve_unknown(bound)?.data_type())
 }
 
-/// What kind of definition is being bound, if any.
+/// Flags that describe the kind of definition that is being bound, if any.
 #[derive(Default)]
 pub(super) struct Mode {
-    /// It becomes the text of a view.
+    /// Whether the query being bound will be stored as the definition of a view.
     pub is_view: bool,
-    /// It is a stored one, whose literals every session must read alike.
+    /// Whether the definition is stored, so that its literals must mean the same in every session.
     pub is_stored: bool,
-    /// It is the stored text of a view or a policy, so its literals were checked when it was created.
+    /// Whether the text being bound is the stored definition of an existing view or policy. Its literals were checked when
+    /// it was created.
     pub is_existing: bool,
-    /// Its value is stored, so it must not depend on the session's formats.
+    /// Whether the expression must use the default formats instead of the session's, because its value is stored.
     pub has_default_formats: bool,
-    /// A constant in what was bound so far comes from the session or the catalog, such as a setting.
+    /// Whether the binder has produced a constant that comes from the session or the catalog, such as a setting.
     pub has_passing_constants: bool,
 }
 
-/// Refuses generated columns that are not a function of the row's own values. Those that are the same in `before` are
-/// not judged again: an earlier release may have accepted more.
+/// Refuses generated columns that depend on anything but the row's own values. Columns that are unchanged from `before` are
+/// not checked again, because an earlier release may have accepted more.
 pub(super) fn check_generated(
     collection: &Arc<Collection>,
     before: Option<&Collection>,
@@ -314,7 +316,7 @@ fn not_immutable(column: &Column) -> Failure {
     Failure::new(SqlState::InvalidObjectDefinition, message)
 }
 
-/// Whether the default of a column gives each row a value of its own.
+/// Whether the default of a column can differ from row to row, because it is volatile or calls a routine.
 pub fn is_default_volatile(
     collection: &Collection,
     target: usize,
@@ -324,7 +326,7 @@ pub fn is_default_volatile(
     Ok(default.is_volatile() || default.calls_routine())
 }
 
-/// Refuses a literal that another session or another day would read differently.
+/// Refuses a literal whose value would differ in another session or on another day, such as `'now'`.
 pub(super) fn check_lasts(text: &str, data_type: DataType) -> Result<()> {
     let is_moment = matches!(
         data_type,
@@ -359,7 +361,7 @@ pub(super) fn check_lasts(text: &str, data_type: DataType) -> Result<()> {
 }
 
 impl Binder<'_> {
-    /// What a column gets that a statement gives no value.
+    /// Returns the default expression of the column `target`, for a statement that gives it no value.
     pub(super) fn default_of(&mut self, collection: &Collection, target: usize) -> Result<Expr> {
         let column = &collection.columns[target];
         let inherited = self.domain_default(column.domain)?;
@@ -378,7 +380,7 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// The default of a column or a domain, before its conversion.
+    /// Parses and binds the stored default of a column or a domain, without casting it to the target type.
     pub(super) fn stored_default(&mut self, text: &str) -> Result<Expr> {
         let written = parse::expression(text)?;
         self.scopes.push(Scope::default());
@@ -406,7 +408,7 @@ impl Binder<'_> {
         }
     }
 
-    /// An expression that names nothing but columns of a collection.
+    /// Parses and binds an expression that may refer only to the columns of a collection.
     pub(super) fn over(
         &mut self,
         collection: &Collection,
@@ -417,7 +419,7 @@ impl Binder<'_> {
         self.unresolved(|binder| binder.over_tree(collection, relation, &written))
     }
 
-    /// The same for an expression that is parsed already.
+    /// Binds an already parsed expression that may refer only to the columns of a collection.
     pub(super) fn over_tree(
         &mut self,
         collection: &Collection,
@@ -462,8 +464,8 @@ impl Binder<'_> {
         bound.map(Some)
     }
 
-    /// What the hidden columns of a collection hold, of which indexes are made. `all`: its columns as the
-    /// statement has them.
+    /// Binds the expressions of a collection's hidden generated columns, on which expression indexes are built. `all` lists
+    /// the collection's columns as the statement sees them.
     pub(super) fn computed_of(
         &mut self,
         collection: &Collection,
@@ -487,7 +489,7 @@ impl Binder<'_> {
         Ok(computed.map(|(at, e)| (all[at].id, e)).collect())
     }
 
-    /// The conditions of a collection's rows, in terms of the relation's columns.
+    /// Binds the CHECK constraints of a collection over the columns of `relation`. Returns each with its name.
     pub(super) fn checks_of(
         &mut self,
         collection: &Collection,

@@ -14,7 +14,7 @@ use crate::catalog_tables::{DefinitionBinder, Lookup, ObjectLiteral, Snapshot};
 use crate::context::BindContext;
 
 impl BindContext<'_> {
-    /// What the rows of the catalog's tables are made from.
+    /// Returns the catalog snapshot and session from which the rows of the system catalog tables are built.
     pub(super) fn snapshot(&self) -> Snapshot {
         Snapshot {
             catalog: self.catalog.clone(),
@@ -23,7 +23,7 @@ impl BindContext<'_> {
         }
     }
 
-    /// Looks objects up as the session sees them.
+    /// Returns a `Lookup` that finds catalog objects as this session sees them.
     pub(super) fn lookup(&self) -> Lookup {
         Lookup::new(self.snapshot())
     }
@@ -33,8 +33,8 @@ impl BindContext<'_> {
         literal.oid(&self.snapshot(), &Arc::default())
     }
 
-    /// A string that names in a stored definition what a literal names under `path`. `None` if the literal itself does, or
-    /// if it names nothing.
+    /// Rewrites an object literal for a stored definition, so that it still names the object that it names under `path`.
+    /// Returns `None` if the literal needs no change or names no object.
     pub fn stored_literal(
         &self,
         literal: &ObjectLiteral,

@@ -25,7 +25,7 @@ impl Derived {
         binder.generated_of(table, &relation).map(Derived)
     }
 
-    /// The positions of the columns that are computed in another way than `before`.
+    /// Returns the positions of the generated columns whose expression differs from the one in `before`.
     pub fn changed_since(&self, before: &Derived) -> Vec<usize> {
         let changed = self.0.iter().filter(|own| !before.0.contains(own));
         changed.map(|(at, _)| *at).collect()
@@ -41,7 +41,8 @@ impl Derived {
         testing.map(|(at, _)| *at).collect()
     }
 
-    /// The positions of the columns that read the fields of a composite type at these positions, also by comparing rows.
+    /// Returns the positions of the generated columns that read any of the given fields of a composite type. Comparing
+    /// whole rows counts as reading their fields.
     pub fn reading_fields(&self, type_oid: u32, fields: &[usize]) -> Vec<usize> {
         let reads = |e: &Expr| match e {
             Expr::Call {
@@ -62,7 +63,8 @@ impl Derived {
     }
 }
 
-/// An expression that a stored row has passed, and must pass again when a dump is loaded.
+/// Identifies a check, domain or generation expression of a table. Every stored row has passed it, and must pass it again
+/// when a dump is loaded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum RowRule {
     /// The check constraint at this position.
@@ -94,7 +96,7 @@ impl RowRules {
         Ok(RowRules(all))
     }
 
-    /// The rules that test a value against other constraints of a domain than `before`.
+    /// Returns the rules that check a domain's constraints and have changed since `before`.
     pub fn with_other_domains(&self, before: &RowRules) -> Vec<RowRule> {
         let tests_domain = |e: &Expr| matches!(e, Expr::Call { function, .. } if function.name == DOMAIN_CHECK.name);
         let changed = self
@@ -104,7 +106,7 @@ impl RowRules {
         changed.map(|(rule, _)| *rule).collect()
     }
 
-    /// The check constraints that mean something else than `before`.
+    /// Returns the check constraints whose bound expression has changed since `before`.
     pub fn with_other_conditions(&self, before: &RowRules) -> Vec<RowRule> {
         let changed = self.0.iter().filter(|own| !before.0.contains(own));
         let rules = changed.map(|(rule, _)| *rule);
@@ -143,7 +145,8 @@ fn contains_type(of: DataType, type_oid: u32) -> bool {
     }
 }
 
-/// Whether one node of an expression gives the same for equal operands, in every session and after every `ALTER TYPE`.
+/// Whether this expression node always returns the same result for equal operands, in every session and after any `ALTER
+/// TYPE`.
 pub(super) fn is_fixed(e: &Expr) -> bool {
     match e {
         Expr::Volatile { .. } | Expr::Access { .. } => false,
@@ -202,8 +205,8 @@ fn is_cast_fixed(from: DataType, to: DataType) -> bool {
     }
 }
 
-/// Whether an expression over a collection of documents looks for a field in the column `document`. It no longer finds the
-/// field once that is a column.
+/// Whether an expression over a document table looks up `field` in the `document` column. Such a lookup stops finding the
+/// field once the field becomes a column.
 pub fn seeks_in_document(
     table: &Arc<Collection>,
     expression: &str,

@@ -45,7 +45,7 @@ fn function(name: &str) -> Result<&'static Function> {
     found.ok_or_else(|| Failure::internal(format!("the function {name} is missing")))
 }
 
-/// What `steps` lead to in a document.
+/// Builds an expression that extracts the field at the path `steps` from the document `of`.
 pub(super) fn field(of: Expr, steps: &[String]) -> Result<Expr> {
     if steps.is_empty() {
         return Ok(of);
@@ -59,8 +59,8 @@ pub(super) fn field(of: Expr, steps: &[String]) -> Result<Expr> {
     })
 }
 
-/// The new value of a field, which fails where it would read the old one as NULL for being of another type. So
-/// `SET n = n + 1` does not erase a text.
+/// Rewrites the new value of the field `own` so that it fails if the old value has the wrong type, instead of reading it as
+/// NULL. So `SET n = n + 1` does not erase a text value.
 pub(super) fn strict_in(value: Expr, own: &Expr) -> Result<Expr> {
     let strict = function(READ_OWN)?;
     Ok(value.replace(&|part| match part {
@@ -129,7 +129,8 @@ fn among(
 }
 
 impl Binder<'_> {
-    /// The field that a name stands for where it is no column; `depth`: of the scope, from the innermost.
+    /// Resolves a name that is not a column as a document field in `scope`. `depth` is the number of levels between that
+    /// scope and the innermost one.
     pub(super) fn field_named(
         &mut self,
         scope: &Scope,
@@ -182,7 +183,7 @@ impl Binder<'_> {
         field(of, &found.steps).map(Some)
     }
 
-    /// Whether an expression is the value of a field, which takes the type of what it stands beside.
+    /// Whether an expression is the value of a document field. Such a value takes its type from its context.
     pub(super) fn is_field(&self, e: &Expr) -> bool {
         let is_null = |e: &Expr| e.constant().is_some_and(Value::is_null);
         match e {
@@ -202,14 +203,14 @@ impl Binder<'_> {
         }
     }
 
-    /// A column of a query holds what an expression gives.
+    /// Records that a query's output column holds a document field, if `is_field` is true.
     pub(super) fn note_field(&mut self, column: ColumnId, is_field: bool) {
         if is_field {
             self.fields.insert(column);
         }
     }
 
-    /// One more step of a path.
+    /// Extends a document path by one step: an object key or an array index.
     pub(super) fn step_into(&mut self, value: Expr, step: Expr) -> Result<Expr> {
         let step = match step {
             Expr::Constant(Value::Int4(place), _) => text(&place.to_string()),
@@ -236,7 +237,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A field as a value of a type, NULL where it is of another.
+    /// Reads a document field as type `to`. The result is NULL if the field holds a value of another type.
     pub(super) fn field_as(&mut self, e: Expr, to: DataType) -> Result<Expr> {
         if to == DataType::Jsonb {
             return Ok(e);
@@ -251,7 +252,7 @@ impl Binder<'_> {
         })
     }
 
-    /// A field on its way into a column, or into a cast.
+    /// Converts a document field to type `to`, for an assignment to a column or for a cast.
     pub(super) fn field_into(&mut self, e: Expr, to: DataType, explicit: bool) -> Result<Expr> {
         let returns = match to {
             DataType::Jsonb => return Ok(e),
@@ -296,7 +297,8 @@ impl Binder<'_> {
         }))
     }
 
-    /// The operands of a comparison in the type in which a field is compared with the other.
+    /// Converts a document field and the other operand of a comparison to a common type: `jsonb` if possible, otherwise the
+    /// other operand's type.
     pub(super) fn beside_field(&mut self, l: Expr, r: Expr) -> Result<(Expr, Expr)> {
         if !self.is_field(&l) {
             let (r, l) = self.beside_field(r, l)?;
@@ -311,7 +313,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A comparison with a field. Values of another kind are neither smaller nor greater.
+    /// Binds a comparison with a document field. A value of a different JSON type is neither smaller nor greater.
     pub(super) fn compare_field(&mut self, op: CompareOp, l: Expr, r: Expr) -> Result<Expr> {
         if !self.is_field(&l) {
             return self.compare_field(op.flipped(), r, l);
@@ -368,7 +370,7 @@ impl Binder<'_> {
         ]))
     }
 
-    /// `field IN (…)`, if all items are values that jsonb has.
+    /// Binds `field IN (…)` for a document field. Returns `None` unless all items can be represented as `jsonb`.
     pub(super) fn field_in(&mut self, operand: &Expr, items: &[Expr]) -> Result<Option<Expr>> {
         let mut list = Vec::with_capacity(items.len());
         for item in items {
@@ -384,7 +386,7 @@ impl Binder<'_> {
         Ok(Some(Expr::InList(Box::new(operand.clone()), list)))
     }
 
-    /// Fields among the branches of CASE and its like: they are read as what the others are.
+    /// Converts the document fields among the branches of `CASE` or a similar construct to the type of the other branches.
     pub(super) fn unified_fields(&mut self, items: Vec<Expr>) -> Result<Vec<Expr>> {
         let is_other = |e: &&Expr| !self.is_field(e) && !matches!(e, Expr::Unknown(Unknown::Null));
         let others: Vec<Option<DataType>> = items.iter().filter(is_other).map(type_of).collect();
@@ -406,7 +408,7 @@ impl Binder<'_> {
         items.into_iter().map(read).collect()
     }
 
-    /// The arguments of a function, fields among them read as what it takes.
+    /// Converts the document fields among a function's arguments to types that the function accepts.
     pub(super) fn field_arguments(
         &mut self,
         name: &str,
@@ -466,7 +468,7 @@ impl Binder<'_> {
         Ok(arguments)
     }
 
-    /// The arguments of an aggregate in the same way.
+    /// Converts the document fields among an aggregate's arguments as `fields` specifies.
     pub(super) fn aggregated_fields(
         &mut self,
         fields: Fields,
@@ -505,7 +507,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The parts of a name with fields behind it, and what follows the last of them: `a.b[0].c` is the name `a.b`.
+    /// Splits an access chain into its leading dotted name and the remaining steps. In `a.b[0].c`, the name is `a.b`.
     pub(super) fn leading_name<'a>(
         root: &ast::Expr,
         chain: &'a [ast::AccessExpr],

@@ -79,7 +79,7 @@ impl Binder<'_> {
         Ok(chain)
     }
 
-    /// The condition of a constraint, in which `VALUE` is the column `id`.
+    /// Binds the condition of a domain constraint, with `VALUE` standing for the column `id`.
     pub(super) fn domain_condition(
         &mut self,
         condition: &str,
@@ -115,7 +115,7 @@ impl Binder<'_> {
         bound
     }
 
-    /// A value of the base type, which fails unless it is one of the domain.
+    /// Wraps a value of a domain's base type in a check that fails if the value violates the domain's constraints.
     pub(super) fn in_domain(&mut self, value: Expr, domain: CollectionId) -> Result<Expr> {
         let chain = self.domain_chain(domain)?;
         let domains = || chain.iter().filter_map(|one| one.as_domain());
@@ -151,14 +151,15 @@ impl Binder<'_> {
         ))
     }
 
-    /// The default of a domain, or of one that it is declared over.
+    /// Returns the default of a domain, or else the default that it inherits from an underlying domain.
     pub(super) fn domain_default(&self, domain: Option<CollectionId>) -> Result<Option<String>> {
         let chain = domain.map(|id| self.domain_chain(id)).transpose()?;
         let mut outermost_first = chain.iter().flatten().rev();
         Ok(outermost_first.find_map(|one| one.as_domain()?.default.clone()))
     }
 
-    /// A condition for each column of a domain. It is never false: it fails instead.
+    /// Returns a check condition for each column whose type is a domain. On a violation, the condition raises an error
+    /// instead of returning false.
     pub(super) fn domain_checks(
         &mut self,
         collection: &Collection,

@@ -7,7 +7,7 @@ use sqlparser::ast::{self, DateTimeField, IntervalFields, Spanned};
 
 use super::Binder;
 
-/// Fields from the largest to the smallest.
+/// The fields of an interval, from the largest unit to the smallest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Field {
     Year,
@@ -92,7 +92,7 @@ fn spelled(text: &str, first: Field, last: Field) -> Result<String> {
     Ok(trimmed.to_owned())
 }
 
-/// The first and the last field.
+/// Returns the first and the last field of an interval qualifier such as `DAY TO SECOND`.
 pub(super) fn range(fields: IntervalFields) -> (Field, Field) {
     use Field::{Day, Hour, Minute, Month, Second, Year};
     match fields {
@@ -132,7 +132,8 @@ impl Binder<'_> {
         self.interval_cast(&interval.value, first.zip(last.or(first)), digits)
     }
 
-    /// A cast that drops what is smaller than the last field and rounds to `digits` of a second.
+    /// Binds a cast to `interval`. The cast drops units smaller than the last field and rounds seconds to `digits` decimal
+    /// places.
     pub(super) fn interval_cast(
         &mut self,
         e: &ast::Expr,

@@ -14,7 +14,7 @@ use super::start::Start;
 use super::{Binder, Clause, common_type_of, type_of};
 
 impl Binder<'_> {
-    /// A condition: bool, whatever it is called by.
+    /// Binds an expression that must be boolean. `what` names the construct in the error message.
     pub(super) fn condition(&mut self, e: &ast::Expr, what: &str) -> Result<Expr> {
         let span = e.start();
         let bound = self.expr(e)?;
@@ -32,7 +32,8 @@ impl Binder<'_> {
         self.coerce(bound, DataType::Bool)
     }
 
-    /// The condition of a clause, which is called otherwise where an aggregate stands in it.
+    /// Binds the boolean condition of a clause. Type errors name the clause as `what`, and errors about a misplaced
+    /// aggregate name it as `clause`.
     pub(super) fn clause_condition(
         &mut self,
         e: &ast::Expr,
@@ -45,13 +46,13 @@ impl Binder<'_> {
         bound
     }
 
-    /// An expression whose type is resolved.
+    /// Binds an expression and resolves its type if that is still unknown.
     pub(super) fn typed(&mut self, e: &ast::Expr) -> Result<Expr> {
         let bound = self.expr(e)?;
         self.resolve_unknown(bound)
     }
 
-    /// An expression whose type is resolved; a literal or parameter takes the given one.
+    /// Binds an expression and resolves its type. An untyped literal or parameter takes the type `place`, if that is given.
     pub(super) fn typed_into(&mut self, e: &ast::Expr, place: Option<&DataType>) -> Result<Expr> {
         let bound = self.expr(e)?;
         match place {
@@ -60,7 +61,7 @@ impl Binder<'_> {
         }
     }
 
-    /// An expression; a literal or parameter may still be of unknown type.
+    /// Binds an expression. A literal or parameter may still have an unknown type afterwards.
     pub(super) fn expr(&mut self, e: &ast::Expr) -> Result<Expr> {
         let bound = match e {
             // A dump puts parentheses around a definition, which must not make it too deep.
@@ -524,7 +525,7 @@ pub(super) fn string_value(value: &ast::Value) -> Result<String> {
     }
 }
 
-/// A number without a type: integer, bigint, or numeric, the first that holds it.
+/// Parses a numeric literal as the first of `integer`, `bigint` and `numeric` that can hold it.
 pub(super) fn number(text: &str) -> Result<Expr> {
     if text.bytes().all(|b| b.is_ascii_digit() || b == b'-') {
         if let Ok(value) = text.parse::<i32>() {

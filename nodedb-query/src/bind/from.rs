@@ -16,17 +16,17 @@ use sqlparser::ast;
 use super::Binder;
 use super::name::{MergedColumn, NamedColumn, NamedRelation, Scope, fold_case};
 
-/// A common table expression: bound anew wherever it is named.
+/// A common table expression (CTE). It is bound again at each reference.
 #[derive(Clone)]
 pub(super) struct Cte {
     pub name: String,
     pub columns: Vec<String>,
     pub body: CteBody,
-    /// How many of the CTEs before it its own query sees.
+    /// The number of preceding CTEs that this CTE's query can reference.
     pub visible: usize,
-    /// How many scopes around it its own query sees.
+    /// The number of enclosing scopes that this CTE's query can see.
     pub scopes: usize,
-    /// It was named before.
+    /// Whether the CTE has been referenced yet.
     pub named: bool,
 }
 
@@ -34,9 +34,9 @@ pub(super) struct Cte {
 pub(super) enum CteBody {
     Query(Arc<ast::Query>),
     Recursive(Arc<ast::Query>),
-    /// A recursive query while it is bound, outside of its step.
+    /// A recursive CTE that is currently being bound, as seen from outside its recursive term.
     Unfinished,
-    /// The recursive reference inside a step.
+    /// A recursive CTE as seen from inside its recursive term: the working table.
     Working(String, Vec<(String, DataType)>),
     /// The rows of an earlier part of the statement, by its index.
     Part(usize),
@@ -345,12 +345,12 @@ impl Binder<'_> {
         Ok((rel, scope))
     }
 
-    /// A query that sees only the queries around this one, not its neighbours in FROM.
+    /// Runs `f` with only the enclosing queries in scope. The other items of the current `FROM` clause are hidden.
     pub(super) fn isolated<T>(&mut self, f: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         self.seeing(self.from_start, f)
     }
 
-    /// A query that sees only so many of the scopes around it.
+    /// Runs `f` with only the outermost `scopes` scopes visible.
     pub(super) fn seeing<T>(
         &mut self,
         scopes: usize,
@@ -372,7 +372,7 @@ impl Binder<'_> {
         result
     }
 
-    /// Binds the CTEs that nothing has named, from a position on: they must be right all the same.
+    /// Binds the unreferenced CTEs from position `from` on, so that errors in them are still reported.
     pub(super) fn check_unnamed(&mut self, from: usize) -> Result<()> {
         for at in from..self.ctes.len() {
             if !self.ctes[at].named {
@@ -582,8 +582,8 @@ impl Binder<'_> {
         })
     }
 
-    /// What breaks the ties of an order: the key of the only collection of a query, as far as it is not
-    /// part of the order. Rows that are ordered by the beginning of the key go on in its direction.
+    /// Returns tie-breaking sort keys for a single-table query: the table's key columns that are not already in `order`. If
+    /// `order` starts with the first key column, they use its direction.
     pub(super) fn key_order(scan: &Scan, order: &[SortKey]) -> Vec<SortKey> {
         let collection = &scan.collection;
         let of_key = |at: &usize| (scan.columns[*at], collection.columns[*at].data_type);
@@ -649,7 +649,7 @@ fn too_many_aliases(name: &str, have: usize, given: usize) -> Failure {
     )
 }
 
-/// A relation under its alias, with the alias's column names.
+/// Creates a named relation, applying the alias and its column names if there is one.
 pub(super) fn named(
     name: String,
     mut columns: Vec<NamedColumn>,

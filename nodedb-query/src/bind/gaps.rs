@@ -49,7 +49,7 @@ struct Filled {
     first: Expr,
 }
 
-/// See the module.
+/// The bucket, time span and fill expressions of a query that uses `time_bucket_gapfill`.
 #[derive(Clone, Debug)]
 pub(super) struct Gaps {
     /// The key that is grouped by.
@@ -62,12 +62,12 @@ pub(super) struct Gaps {
 }
 
 impl Gaps {
-    /// Those that `locf` and `interpolate` stand for.
+    /// Returns the ids of the columns that hold the results of the `locf` and `interpolate` calls.
     pub(super) fn columns(&self) -> impl Iterator<Item = ColumnId> {
         self.fillings.iter().map(|filled| filled.id)
     }
 
-    /// Expressions above the grouping.
+    /// Returns the expressions of the `locf` and `interpolate` calls, which are evaluated after grouping.
     pub(super) fn expressions_mut(&mut self) -> impl Iterator<Item = &mut Expr> {
         let fillings = self.fillings.iter_mut();
         fillings.flat_map(|filled| [&mut filled.value, &mut filled.first])
@@ -307,7 +307,7 @@ impl Binder<'_> {
         self.convert(end, data_type, true)
     }
 
-    /// Adds the missing rows to a grouping.
+    /// Adds a row for each missing time bucket to a grouped relation.
     pub(super) fn fill_gaps(&mut self, grouped: Rel, gaps: Gaps) -> Result<Rel> {
         let Rel::Aggregate {
             input,

@@ -30,7 +30,7 @@ use super::{Binder, from, type_of};
 
 pub(super) const DIFF: &str = "diff";
 
-/// A bound `FOR SYSTEM_TIME`. A moment is a `timestamptz`, or the `bigint` of a commit.
+/// A bound `FOR SYSTEM_TIME` clause. Each point in time is a `timestamptz` or a `bigint` commit timestamp.
 #[derive(Clone, Default)]
 pub(super) struct Versions {
     /// What the start of a version must satisfy.
@@ -46,7 +46,7 @@ pub(super) struct Versions {
     order: Option<Expr>,
 }
 
-/// Versions that a graph or the session asks of all tables that are read for it.
+/// A `FOR SYSTEM_TIME` condition that tables inherit from a graph query or from the session's `system_time` setting.
 #[derive(Clone)]
 pub(super) struct Inherited {
     versions: Versions,
@@ -134,7 +134,7 @@ impl Binder<'_> {
         Ok(versions)
     }
 
-    /// A value that is the same for all rows. It sees no column of its own query.
+    /// Binds an expression that must have the same value for all rows. It cannot reference columns of its own query.
     pub(super) fn fixed_value(
         &mut self,
         written: &ast::Expr,
@@ -171,7 +171,7 @@ impl Binder<'_> {
         self.coerce(e, to)
     }
 
-    /// The clause of a graph, for the tables of its elements.
+    /// Binds the `FOR SYSTEM_TIME` clause of a graph, which the graph's element tables inherit.
     pub(super) fn inherited(&mut self, temporal: &Temporal) -> Result<Inherited> {
         let versions = self.isolated(|binder| binder.bind_versions(temporal))?;
         let is_plain = |at: &Expr| !at.has_subquery() && at.columns().is_empty();
@@ -185,7 +185,8 @@ impl Binder<'_> {
         })
     }
 
-    /// The versions that a table without a clause of its own is read in. `None`: the current rows.
+    /// Returns the row versions to read from a table that has no `FOR SYSTEM_TIME` clause of its own. `None` means the
+    /// current rows.
     pub(super) fn implied_versions(&mut self, table: &Collection) -> Result<Option<Versions>> {
         // What a policy reads decides who may see a row today.
         if !self.guarding.is_empty() {
@@ -228,7 +229,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Some versions of a table's rows.
+    /// Builds a relation that reads the selected row versions from a table's history.
     pub(super) fn history_of(
         &mut self,
         table: &Arc<Collection>,
@@ -346,7 +347,7 @@ impl Binder<'_> {
         self.call(KEPT_MOMENT, vec![moment, since], span)
     }
 
-    /// The conditions of the versions that `DELETE HISTORY` may erase.
+    /// Builds the condition that selects the row versions that `DELETE HISTORY` may erase.
     pub(super) fn erasable(&mut self, scan: &Scan, before: Option<&ast::Expr>) -> Result<Expr> {
         let open = Expr::Constant(Value::Int8(OPEN), DataType::Int8);
         let mut all = vec![self.compare_version(scan, END, CompareOp::Lt, open)?];
@@ -357,7 +358,8 @@ impl Binder<'_> {
         Ok(Expr::all(all))
     }
 
-    /// `row_start` or its like, if one of these relations is system-versioned. They are in the scope at `depth`.
+    /// Resolves a system-time column such as `row_start`, if one of `relations` is system-versioned. `depth` is the depth
+    /// of their scope.
     pub(super) fn system_time_column(
         &mut self,
         relations: &[NamedRelation],

@@ -38,13 +38,14 @@ const BUCKETS: [&str; 3] = ["time_bucket", "date_bin", "date_trunc"];
 
 /// A query that can be maintained incrementally, bound with the privileges and row policies of its owner.
 pub struct Incremental {
-    /// The tables that it reads, in the order of [`View::reads`].
+    /// The tables that the query reads, in the order of [`View::reads`].
     pub sources: Vec<Arc<Collection>>,
-    /// The positions and types of its keys.
+    /// The positions and types of the view's key columns, by which its rows are recomputed.
     pub keys: Vec<(usize, Element)>,
-    /// The keys that bucket a column of a source.
+    /// The view's key columns that group a source column into buckets.
     pub buckets: Vec<Bucket>,
-    /// A hash of its operators and expressions. It changes with the policies, functions and types that it uses.
+    /// A hash of the query's operators and expressions. It changes when a policy, function or type that the query uses
+    /// changes.
     pub digest: u64,
     pub schema_versions: Arc<[(CollectionId, SchemaVersion)]>,
     query: Query,
@@ -54,7 +55,7 @@ pub struct Incremental {
     _types: Vec<Pin>,
 }
 
-/// A column of the view that is a column of a source, or the start of a span around it.
+/// A view column that holds either a source column or the start of the bucket that contains the source column's value.
 #[derive(Clone)]
 pub struct Bucket {
     pub column: usize,
@@ -71,7 +72,7 @@ fn refused(what: &str) -> Failure {
 }
 
 impl Incremental {
-    /// Binds a view's query. Fails with 0A000 if it cannot be maintained.
+    /// Binds the query of an incremental view. Fails with 0A000 if the query cannot be maintained incrementally.
     pub fn of(view: &Arc<View>, context: &BindContext<'_>) -> Result<Incremental> {
         let mut binder = Binder::new(context, &[]);
         let query = binder.query_of_view(view)?;
@@ -134,24 +135,25 @@ impl Incremental {
         }
     }
 
-    /// How often the query reads a source; without one, how often it reads any.
+    /// Returns the number of scans of `source` in the query, or of all sources if it is `None`.
     pub fn scans_of(&self, source: Option<usize>) -> usize {
         let is_it = |(_, own): &&(Scan, usize)| source.is_none_or(|source| source == *own);
         self.scans.iter().filter(is_it).count()
     }
 
-    /// The columns of the changed rows of a source: its own, and whether this image is the one that stands for its event.
+    /// Returns the columns of a batch of changed rows from `source`: the table's columns and a final boolean. The boolean
+    /// is true for exactly one row image of each change event.
     pub fn image_columns(source: &Collection) -> Vec<(String, DataType)> {
         let own = source.columns.iter();
         let own = own.map(|column| (column.name.clone(), column.data_type.unrounded()));
         own.chain([(String::new(), DataType::Bool)]).collect()
     }
 
-    /// Queries for the values of [`Incremental::keys`] in all rows of the view that differ between two states. They may
-    /// give further values. `None` if it would take too many queries.
+    /// Plans queries that find the [`Incremental::keys`] of all view rows that differ between two states. They may also
+    /// return extra keys. Returns `None` if too many queries would be needed.
     ///
-    /// `images`: for each source, the old and new versions of all rows that have changed between these states. The queries
-    /// must read the later state. Unless the view has only one scan, the images cannot be given in parts.
+    /// `images` holds, for each source, the old and new versions of all rows that changed between the two states. The
+    /// queries must read the later state. The images may be passed in several parts only if the view has a single scan.
     pub fn affected_keys(
         &self,
         images: &[RecordBatch],
@@ -185,7 +187,8 @@ impl Incremental {
         plans.map(Some)
     }
 
-    /// A query for the bucket of each event among the images of the bucket's source, as far as the owner sees its row.
+    /// Plans a query that returns the bucket of each change event in `images`, the changed rows of the bucket's source.
+    /// Rows that the view's owner cannot see are skipped.
     pub fn buckets_of(
         &self,
         bucket: &Bucket,

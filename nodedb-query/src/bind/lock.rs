@@ -34,13 +34,13 @@ pub(super) struct LockTemplate {
 }
 
 impl Binder<'_> {
-    /// A statement that is a query with a locking clause.
+    /// Binds a top-level query that has a locking clause such as `FOR UPDATE`.
     pub(super) fn locking(&mut self, query: &ast::Query) -> Result<(Template, Vec<ResultColumn>)> {
         let (bound, clause) = self.without_clause(query)?;
         self.lock_template(bound, clause, true)
     }
 
-    /// The rows that a subquery or a WITH query with a locking clause has locked.
+    /// Binds a subquery or `WITH` query that has a locking clause. The result reads the rows that were locked.
     pub(super) fn locking_subquery(&mut self, query: &ast::Query) -> Result<Query> {
         if !self.effects.is_statement {
             return Err(Failure::unsupported("locking rows in a definition"));
@@ -51,8 +51,8 @@ impl Binder<'_> {
         })
     }
 
-    /// Notes which rows of a table may be locked. That is decided here, where a view's owner is known, but it counts
-    /// only if the locking clause turns out to apply to the scan.
+    /// Records which rows of a scanned table may be locked. This is decided while the owner of an enclosing view is known,
+    /// and takes effect only if the locking clause applies to the scan.
     pub(super) fn note_lockable_table(&mut self, scan: &Scan) -> Result<()> {
         let table = &scan.collection;
         let mut lockable = self.may_lock(table).map(|()| None);
@@ -71,7 +71,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// The same for the scans of a view, on which the role needs UPDATE as well.
+    /// Marks the scans below a view as not lockable unless the role has `UPDATE` on the view or on one of its columns.
     pub(super) fn note_lockable_view(&mut self, view: &View, rel: &mut Rel) {
         let (access, who) = (&view.access, self.who());
         let columns = (0..view.columns.len()).map(|at| access.allows_part(Part::Column(at), &who));
@@ -84,7 +84,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Notes that the scans of `rel` belong to the item of FROM with this name, or to a WITH query.
+    /// Records the name of the `FROM` item that the scans of `rel` belong to, for the `OF` list of a locking clause. `None`
+    /// means a `WITH` query.
     pub(super) fn note_lock_name(&mut self, rel: &mut Rel, name: Option<&str>) {
         if self.effects.locks_rows {
             let names = &mut self.effects.lock_names;
@@ -233,7 +234,7 @@ impl LockTemplate {
 
 /// Scans whose rows' identity a query carries to its top.
 struct Carried<'a> {
-    /// Those that are to be locked; all when there are none.
+    /// The names of the `FROM` items to lock. Empty means all items.
     names: &'a [String],
     items: &'a HashMap<u32, Option<String>>,
     scans: Vec<Scan>,

@@ -179,8 +179,8 @@ pub fn bind(
     budget::scope(|| bind_statement(statement, Binder::new(context, parameter_types)))
 }
 
-/// Binds an internal statement that contains stored definitions. Its names mean what they mean in those, whatever
-/// the session's search path is (S3).
+/// Binds an internal statement that contains stored definitions. Names are resolved as in stored definitions, ignoring the
+/// session's search path (S3).
 pub fn bind_stored(
     statement: &ast::Statement,
     parameter_types: &[Option<DataType>],
@@ -191,7 +191,7 @@ pub fn bind_stored(
     budget::scope(|| bind_statement(statement, binder))
 }
 
-/// Binds a statement of a routine. The variables that it names are its parameters.
+/// Binds a statement in a routine's body. Each variable that the statement references becomes a parameter.
 pub fn bind_with(
     statement: &ast::Statement,
     variables: &Arc<Variables>,
@@ -604,7 +604,8 @@ impl<'a> Binder<'a> {
         self.convert(e, to, false)
     }
 
-    /// The same for a value among others of one type: a numeric literal does not keep a type of its own.
+    /// Coerces an expression to exactly the type `to`. Unlike `coerce`, it does not let a numeric literal keep its own
+    /// type.
     fn coerce_exactly(&mut self, e: Expr, to: DataType) -> Result<Expr> {
         Ok(match self.coerce(e, to)? {
             Expr::Constant(value @ Value::Numeric(_), _) => Expr::Constant(value, to),

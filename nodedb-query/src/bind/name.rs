@@ -27,27 +27,29 @@ pub(super) struct NamedColumn {
 #[derive(Clone, Debug)]
 pub(super) struct NamedRelation {
     pub name: String,
-    /// Of a table or a view that has no alias.
+    /// The schema of a table or view that has no alias. Otherwise `None`.
     pub schema: Option<String>,
     pub columns: Vec<NamedColumn>,
     /// Columns that `*` and unqualified names leave out, because USING has merged them.
     pub merged: Vec<ColumnId>,
-    /// The scan behind it, when it is a collection.
+    /// The relation's scan, if the relation is a table.
     pub scan: Option<Arc<Scan>>,
-    /// A function of one value in FROM: its name as an expression is that value.
+    /// Whether the relation is a scalar function in `FROM`. Its name, used as an expression, then means the function's
+    /// value.
     pub scalar: bool,
-    /// The column of its documents' fields: a name that is no column is one of them.
+    /// The column that holds the document, in a document table. A name that is not a column resolves to a field of this
+    /// document.
     pub document: Option<ColumnId>,
     pub renamed: Renamed,
-    /// System columns such as `tableoid`, if it has no scan: `*` leaves them out.
+    /// The system columns, such as `tableoid`, of a relation that has no scan. `*` does not include them.
     pub system: Vec<NamedColumn>,
 }
 
-/// What a query's own FROM clause brings.
+/// The relations and merged join columns that a query's `FROM` clause brings into scope.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Scope {
     pub relations: Vec<NamedRelation>,
-    /// Columns of USING and NATURAL, the outermost join's first.
+    /// The columns merged by `USING` and `NATURAL` joins, starting with the outermost join.
     pub merged: Vec<MergedColumn>,
 }
 
@@ -55,17 +57,17 @@ pub(super) struct Scope {
 #[derive(Clone, Debug)]
 pub(super) struct MergedColumn {
     pub column: NamedColumn,
-    /// The position of the join's first relation in the scope: `*` shows the column before it.
+    /// The position in the scope of the join's first relation. `*` lists the merged column before that relation's columns.
     pub before: usize,
 }
 
 impl NamedRelation {
-    /// Whether a name, with a schema or without, can mean it.
+    /// Whether a name, optionally qualified by a schema, refers to this relation.
     pub fn is_called(&self, schema: Option<&str>, name: &str) -> bool {
         self.name == name && (schema.is_none() || self.schema.as_deref() == schema)
     }
 
-    /// Whether both cannot stand in one FROM clause.
+    /// Whether the names of the two relations conflict, so that they cannot appear in the same `FROM` clause.
     pub fn is_confused_with(&self, other: &NamedRelation) -> bool {
         let have_schemas = self.schema.is_some() && other.schema.is_some();
         self.name == other.name && (!have_schemas || self.schema == other.schema)
@@ -73,7 +75,7 @@ impl NamedRelation {
 }
 
 impl Scope {
-    /// Adds what stands to the right of it in FROM.
+    /// Appends the scope of the next `FROM` item to this scope.
     pub(super) fn append(&mut self, mut right: Scope) {
         for merged in &mut right.merged {
             merged.before += self.relations.len();
@@ -125,8 +127,8 @@ impl Scope {
         relations.filter_map(column).collect()
     }
 
-    /// Makes a relation of the columns that a join has merged: `USING (a, b) AS name`. They are
-    /// named by it alone, besides standing in `*` as ever.
+    /// Adds the relation `name` for `USING (a, b) AS name`. It exposes the join's merged columns by qualified name only, so
+    /// `*` does not change.
     pub(super) fn name_merged(&mut self, name: String, names: &[String]) -> Result<()> {
         if self.relations.iter().any(|r| r.name == name) {
             return Err(Failure::new(
@@ -164,7 +166,7 @@ impl Scope {
 }
 
 impl Binder<'_> {
-    /// The value of a column. `outer`: it belongs to a query around the one that is bound.
+    /// Returns the expression for a column's value. `outer` is true if the column belongs to an enclosing query.
     pub(super) fn value_of(&self, column: &NamedColumn, outer: bool) -> Expr {
         let computed = self.merged_values.get(&column.id).cloned();
         let value = computed.unwrap_or(Expr::column(column.id, column.data_type));
@@ -293,7 +295,7 @@ impl Binder<'_> {
         scopes.any(|scope| !scope.find(relation, name).is_empty())
     }
 
-    /// Whether a name alone stands for a column of the innermost query's relations.
+    /// Whether an unqualified name is a column of a relation in the innermost query.
     pub(super) fn is_own_column(&self, name: &str) -> bool {
         let own = self.scopes.last();
         own.is_some_and(|scope| !scope.find(None, name).is_empty())

@@ -22,8 +22,8 @@ fn parameters(function: &str) -> Option<&'static str> {
     })
 }
 
-/// The same arguments without names. `None` if none has a name, or the function's parameters have none.
-/// Fails with 42883 for a name that is unknown or given twice, and for a missing argument.
+/// Converts the named arguments of a built-in function to positional ones. Returns `None` if no argument is named or the
+/// function has no parameter names. Fails with 42883 for an unknown or repeated name, and for a missing argument.
 pub(super) fn positional(
     function: &str,
     given: &[FunctionArg],
@@ -85,7 +85,8 @@ pub(super) fn positional(
         .map(Some)
 }
 
-/// The same for a call in an expression.
+/// Returns a copy of a built-in function call with its named arguments converted to positional ones. Returns `None` if
+/// there is nothing to convert.
 pub(super) fn positional_call(name: &str, call: &ast::Function) -> Result<Option<ast::Function>> {
     let ast::FunctionArguments::List(list) = &call.args else {
         return Ok(None);

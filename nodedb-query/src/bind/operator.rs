@@ -18,7 +18,7 @@ use super::row::is_constructor;
 use super::start::Start;
 use super::{Binder, type_of};
 
-/// The comparison behind an operator, if it is one.
+/// Returns the `CompareOp` for a comparison operator, or `None` for any other operator.
 pub(super) fn comparison(op: &BinaryOperator) -> Option<CompareOp> {
     Some(match op {
         BinaryOperator::Eq => CompareOp::Eq,
@@ -41,7 +41,7 @@ pub(super) fn comparison(op: &BinaryOperator) -> Option<CompareOp> {
     })
 }
 
-/// The symbol of an operator, by which its functions are named.
+/// Returns an operator's symbol, which is also the name of the functions that implement it.
 pub(super) fn symbol(op: &BinaryOperator) -> Result<String> {
     Ok(match op {
         BinaryOperator::PGCustomBinaryOperator(parts) => parts.last().cloned().unwrap_or_default(),
@@ -65,7 +65,8 @@ pub(super) fn symbol(op: &BinaryOperator) -> Result<String> {
     })
 }
 
-/// The operator that one such as `!~` negates, and whether it is one of those.
+/// Strips the `!` from a negated match operator such as `!~`. Returns the remaining symbol and whether the operator was
+/// negated.
 pub(super) fn without_negation(symbol: &str) -> (&str, bool) {
     match symbol {
         "!~" | "!~*" | "!~~" | "!~~*" => (&symbol[1..], true),
@@ -152,7 +153,7 @@ impl Binder<'_> {
         Ok((self.coerce(l, data_type)?, self.coerce(r, data_type)?))
     }
 
-    /// An operator that is not a comparison.
+    /// Binds a binary operator other than a comparison.
     pub(super) fn operator(
         &mut self,
         left: &ast::Expr,
@@ -173,7 +174,7 @@ impl Binder<'_> {
         Ok(if negated { call.negate() } else { call })
     }
 
-    /// A call of a function by name, its arguments still to be bound.
+    /// Binds the arguments, and then a call of the function `name` with them.
     pub(super) fn function_of(
         &mut self,
         name: &str,
@@ -187,7 +188,7 @@ impl Binder<'_> {
         self.call(name, arguments, span)
     }
 
-    /// A call of the best overload, arguments cast to what it declares.
+    /// Builds a call of the best matching overload of `name`, casting the arguments to its parameter types.
     pub(super) fn call(&mut self, name: &str, arguments: Vec<Expr>, span: Span) -> Result<Expr> {
         if let ("pg_typeof", [e]) = (name, &arguments[..])
             && !e.is_volatile()
@@ -266,7 +267,7 @@ impl Binder<'_> {
         Ok(arguments)
     }
 
-    /// A `CHAR(n)` with its blanks; everything else as it is.
+    /// Pads a `CHAR(n)` value with blanks to its full length. Returns other expressions unchanged.
     pub(super) fn padded(&mut self, e: Expr) -> Result<Expr> {
         let DataType::Char(length @ 1..) = e.data_type() else {
             return Ok(e);
@@ -452,7 +453,7 @@ impl Binder<'_> {
         ))
     }
 
-    /// Casts of several expressions to their common type.
+    /// Casts several expressions to their common type. Returns the cast expressions and that type.
     pub(super) fn unified(
         &mut self,
         what: &str,

@@ -46,7 +46,7 @@ impl PartitionCheck {
     }
 }
 
-/// Whether a stored condition of a partitioned table means the same as one of its partition.
+/// Whether a stored condition of a partitioned table is equivalent to a stored condition of its partition.
 pub fn is_same_condition(
     (parent, wanted): (&Collection, &str),
     (partition, own): (&Arc<Collection>, &str),
@@ -58,7 +58,7 @@ pub fn is_same_condition(
     Ok(wanted.is_equivalent(&binder.over(partition, &relation, own)?))
 }
 
-/// A table's columns under their own names.
+/// Creates a named relation that exposes a table's columns under the given column ids.
 pub(super) fn relation_over(table: &Collection, columns: &[ColumnId]) -> Result<NamedRelation> {
     let column = |(at, column): (usize, &nodedb_types::Column)| NamedColumn {
         name: column.name.clone(),
@@ -109,7 +109,7 @@ fn is_within(key: &[Expr], bound: &Bound<Vec<u8>>) -> Expr {
 }
 
 impl Binder<'_> {
-    /// Gives the scan of a partitioned table its tree. `is_only`: the tree is empty.
+    /// Attaches the partition tree to the scan of a partitioned table. With `is_only` (`ONLY`), the tree is empty.
     pub(super) fn add_partitions(
         &mut self,
         scan: &mut Scan,
@@ -226,7 +226,8 @@ impl Binder<'_> {
         key
     }
 
-    /// What the rows of a table satisfy as a partition, over `columns`. True for any other table.
+    /// Builds the partition constraint of a table over `columns`. It is the constant `true` for a table that is not a
+    /// partition.
     pub(super) fn partition_constraint(
         &mut self,
         table: &Arc<Collection>,

@@ -16,13 +16,13 @@ use nodedb_types::{Collection, Failure, RelationName, Result, RoleId};
 use super::Binder;
 use super::name::{NamedColumn, NamedRelation};
 
-/// The proof that a statement's role may do what the statement says.
+/// Proof that the privilege check of a statement has passed.
 pub(super) struct Permitted(());
 
 /// Roles, each with the name of one object that it owns.
 pub(super) type Owners = BTreeMap<RoleId, RelationName>;
 
-/// What is read, unless its reader may read all of it.
+/// A read of a relation on which the role lacks table-level `SELECT`. Column privileges are checked for it after binding.
 pub(super) struct Reading {
     who: Arc<Authority>,
     relation: Relation,
@@ -57,8 +57,8 @@ impl Relation {
 }
 
 impl Binder<'_> {
-    /// Whose rights count: those of the owner of the view that is bound, unless it has `security_invoker`; else the
-    /// statement's.
+    /// Returns the role whose privileges apply. Inside a view without `security_invoker`, that is the view's owner.
+    /// Otherwise it is the statement's role.
     pub(super) fn who(&self) -> Arc<Authority> {
         match self.view.as_ref().filter(|view| !view.options.is_invoker()) {
             Some(view) => Arc::new(self.context.catalog.authority(view.access.owner)),
@@ -72,7 +72,8 @@ impl Binder<'_> {
         entry.or_insert_with(|| name.clone());
     }
 
-    /// A relation is read from here on.
+    /// Records that the statement reads a relation, for the privilege check after binding. Only column references from this
+    /// point on count.
     pub(super) fn reads(&mut self, relation: Relation, columns: &[ColumnId], is_written: bool) {
         let who = self.who();
         if matches!(&relation, Relation::Table(table) if who.unrestricted_tables.contains(&table.name))
@@ -91,7 +92,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The statement names a column.
+    /// Records that the statement references a column, for the privilege check.
     pub(super) fn names(&mut self, column: ColumnId) {
         if self.notes_names || !self.readings.is_empty() {
             self.named.push(Some(column));
@@ -105,12 +106,12 @@ impl Binder<'_> {
         }
     }
 
-    /// Whether the statement has named a column of these.
+    /// Whether the statement has referenced any of `columns`.
     pub(super) fn has_named(&self, columns: &[ColumnId]) -> bool {
         self.named.iter().flatten().any(|id| columns.contains(id))
     }
 
-    /// Binds an expression of a relation's definition, whose columns need no privileges.
+    /// Binds an expression from a relation's own definition. The columns that it references need no privileges.
     pub(super) fn defining<T>(
         &mut self,
         relation: &NamedRelation,
@@ -130,7 +131,7 @@ impl Binder<'_> {
         bound
     }
 
-    /// Fails with 42501 unless the role may write the whole of a collection in this way, or these columns.
+    /// Fails with 42501 unless the role has the privilege `how` on the whole table or on the given columns.
     pub(super) fn may_write(
         &self,
         collection: &Collection,
@@ -156,7 +157,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The same for a lock, which one column of the table is enough for.
+    /// Fails with 42501 unless the role may lock rows of the table. `UPDATE` on any one column is enough.
     pub(super) fn may_lock(&self, collection: &Collection) -> Result<()> {
         let single = |at| self.may_write(collection, Privilege::Update, &[at]);
         match collection.shown().any(|(at, _)| single(at).is_ok()) {
@@ -165,7 +166,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Fails with 42501 unless the role may see where a sequence stands.
+    /// Fails with 42501 unless the role may read the current value of a sequence.
     pub(super) fn may_read_sequence(&self, name: &RelationName) -> Result<()> {
         let who = self.who();
         if who.is_superuser {
@@ -208,12 +209,13 @@ impl Binder<'_> {
         })
     }
 
-    /// Whether a name without a schema can mean this relation.
+    /// Whether the relation exists and the role may use its schema, so that an unqualified name can resolve to it.
     pub(super) fn is_in_sight(&self, name: &RelationName) -> bool {
         self.context.catalog.has_relation(name) && self.uses(name.schema())
     }
 
-    /// Fails with 42501 when something is read that may not be.
+    /// Checks the read privileges of the bound statement. Fails with 42501 if the role lacks `SELECT` on something that it
+    /// reads.
     pub(super) fn permit(&self) -> Result<Permitted> {
         for reading in &self.readings {
             let access = reading.relation.access();

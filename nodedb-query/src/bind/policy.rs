@@ -30,7 +30,7 @@ use crate::context::BindContext;
 const NOT_EXPIRED: &str = "expires_at IS NULL OR expires_at > now()";
 
 impl Binder<'_> {
-    /// Whether policies decide for the statement's role which rows of a collection there are.
+    /// Whether the table's row policies apply to the statement's role.
     pub(super) fn is_guarded(&self, collection: &Collection) -> bool {
         let policies = &collection.policies;
         // The text of a view is the same for everybody.
@@ -42,7 +42,7 @@ impl Binder<'_> {
             && !who.unrestricted_tables.contains(&collection.name)
     }
 
-    /// The rows of a scan that the statement sees, which is about to do this with them.
+    /// Filters a scan down to the rows that have not expired and that the row policies for `command` allow.
     pub(super) fn seen(&mut self, rel: Rel, command: PolicyCommand) -> Result<Rel> {
         let Rel::Scan(scan) = &rel else {
             return Ok(rel);
@@ -59,7 +59,7 @@ impl Binder<'_> {
         })
     }
 
-    /// The condition of rows that have not expired, where rows can expire.
+    /// Returns the condition that excludes expired rows. The list is empty if the table's rows cannot expire.
     pub(super) fn alive(&mut self, scan: &Scan) -> Result<Vec<Expr>> {
         let collection = &scan.collection;
         if collection.expiry().is_none() || self.definition.is_view {
@@ -72,7 +72,7 @@ impl Binder<'_> {
         )?])
     }
 
-    /// The condition of rows that are there.
+    /// Combines the `USING` conditions of the row policies for `command` into one condition on existing rows.
     pub(super) fn allowed(
         &mut self,
         collection: &Collection,
@@ -84,7 +84,7 @@ impl Binder<'_> {
         Ok(Expr::all(all.into_iter().map(|(_, e)| e).collect()))
     }
 
-    /// What a new row must satisfy.
+    /// Returns the row policy checks that a new row must pass. With `is_read`, they include the `SELECT` policies.
     pub(super) fn row_checks(
         &mut self,
         collection: &Collection,
@@ -160,8 +160,8 @@ impl Binder<'_> {
         Ok(all)
     }
 
-    /// A policy's condition. It sees the columns of its own table under their own names, and nothing of the
-    /// statement. `columns`: of the scan.
+    /// Binds the stored condition of a row policy. It can reference the columns of its own table, but nothing in the
+    /// enclosing statement. `columns` are the column ids of the table's scan.
     pub(super) fn policy(
         &mut self,
         collection: &Collection,
@@ -180,7 +180,8 @@ impl Binder<'_> {
         bound
     }
 
-    /// The same of one that is being made: names are looked up for the statement, and noted.
+    /// Binds the condition of a row policy that is being created. Its names are looked up as in the current statement, and
+    /// recorded.
     pub(super) fn new_policy(
         &mut self,
         collection: &Collection,
@@ -226,7 +227,7 @@ impl Binder<'_> {
         bound
     }
 
-    /// A system collection with the rows that there are for statements.
+    /// Binds a read of a system table, filtered to the rows that statements may see.
     pub(super) fn system_table(
         &mut self,
         table: SystemTable,
@@ -247,7 +248,8 @@ impl Binder<'_> {
         Ok((under(rel, condition), relation))
     }
 
-    /// Leaves a statement the rows that it may change. Gives whether it reads them.
+    /// Restricts the target of a write to the rows that the statement may change. Returns whether the statement also reads
+    /// those rows.
     pub(super) fn guard_target(
         &mut self,
         rel: &mut Rel,
@@ -270,7 +272,7 @@ impl Binder<'_> {
         Ok(is_read)
     }
 
-    /// Puts a condition under the scan that a statement changes rows of.
+    /// Applies the condition `allowed` directly to the scan of a write's target table within `rel`.
     pub(super) fn guard(&self, rel: &mut Rel, scan: &Scan, allowed: &Expr) {
         rel.leaves_mut(&mut |leaf| {
             if let Rel::Scan(found) = leaf
@@ -282,9 +284,9 @@ impl Binder<'_> {
     }
 }
 
-/// The rows of a collection that a role sees by its policies; `None`: all of them.
-/// Fails with 0A000 where the policies need more than the row. With `time`, `now()` is the moment
-/// at which a row is tested, otherwise that of the environment.
+/// Builds a test for the rows of a table that the role's row policies let it see. Returns `None` if it sees all rows. Fails
+/// with 0A000 if a policy depends on more than the row. With `time`, `now()` is the time at which each row is tested;
+/// otherwise it comes from `environment`.
 pub fn rows_seen(
     collection: &Arc<Collection>,
     context: &BindContext<'_>,
@@ -412,8 +414,8 @@ impl fmt::Debug for PolicyTest {
     }
 }
 
-/// The rows of a scan for which a condition holds. What the statement says comes to no others, also where the
-/// condition needs more than the row.
+/// Filters a scan by the condition `allowed`. The statement's own expressions never see the other rows, even if the
+/// condition depends on more than the row.
 pub(super) fn under(mut scan: Rel, allowed: Expr) -> Rel {
     let mut is_plain = !allowed.has_subquery() && !allowed.calls_routine();
     if let Rel::Scan(scan) = &mut scan {

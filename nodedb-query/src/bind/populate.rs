@@ -16,7 +16,7 @@ use super::record::call;
 use super::set::no_columns;
 use super::{Binder, type_of};
 
-/// One of these functions.
+/// Describes one function of the `json_populate_record` and `json_to_record` family.
 #[derive(Clone, Copy)]
 pub(super) struct Populate<'a> {
     name: &'a str,
@@ -50,7 +50,8 @@ impl Populate<'_> {
 }
 
 impl Binder<'_> {
-    /// The row that a call returns, or the array of its rows. `listed`: the type of its column definition list.
+    /// Binds a call of `json_populate_record` or a related function, which returns a row or an array of rows. `listed` is
+    /// the row type of the call's column definition list.
     pub(super) fn populate(
         &mut self,
         function: Populate<'_>,
@@ -115,7 +116,7 @@ impl Binder<'_> {
         Ok(call(&POPULATE, arguments, returns))
     }
 
-    /// A call in FROM.
+    /// Binds a call of `json_populate_record` or a related function in `FROM`.
     pub(super) fn populate_relation(
         &mut self,
         function: Populate<'_>,

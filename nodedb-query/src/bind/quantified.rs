@@ -15,7 +15,8 @@ use super::operator::{comparison, symbol, without_negation};
 use super::record::call;
 use super::{Binder, array, type_of};
 
-/// The array behind `LIKE ANY` or `LIKE ALL`, and whether it is the former. The parser reads `ALL (…)` as a call.
+/// Extracts the array operand of `LIKE ANY` or `LIKE ALL`, together with `true` for `ANY`. The parser reads `ALL (…)` as a
+/// function call.
 pub(super) fn quantifier(pattern: &ast::Expr, is_any: bool) -> Option<(&ast::Expr, bool)> {
     let ast::Expr::Function(ast::Function {
         name,

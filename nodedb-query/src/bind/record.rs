@@ -23,7 +23,7 @@ use super::name::{NamedRelation, Scope, fold_case};
 use super::row::row_of;
 use super::{Binder, type_of};
 
-/// What the binder remembers about row values.
+/// The binder's state for row values, user-defined types and collations.
 #[derive(Default)]
 pub(super) struct Rows {
     /// The definitions of the statement's enums and row types.
@@ -31,9 +31,9 @@ pub(super) struct Rows {
     pub literals: super::stored::Literals,
     /// The columns whose collation is not the default.
     pub collations: std::collections::HashMap<ColumnId, super::collation::Collation>,
-    /// Whether the statement has met such a column, or a `COLLATE` clause with a locale.
+    /// Whether the statement uses a column with a non-default collation, or a `COLLATE` clause with a locale.
     pub has_collations: bool,
-    /// The types of the catalog that a definition uses, while its names are resolved.
+    /// The user-defined types that a definition uses. They are collected while its names are resolved.
     pub used: BTreeSet<RelationName>,
     /// An expression of a table's definition is being bound.
     pub is_in_definition: bool,
@@ -123,9 +123,11 @@ impl Binder<'_> {
         }
     }
 
-    /// A call in which each argument that is a whole row is an expression `t.*`. `None` if it has no such argument.
+    /// Rewrites a function call so that each argument that means a whole row becomes the expression `t.*`. Returns `None`
+    /// if there is no such argument.
     ///
-    /// Elsewhere a bare name is a field if a document table is in scope. In `to_jsonb(t)` it is the row on every engine.
+    /// A bare name normally means a field if a document table is in scope. But in `to_jsonb(t)` it means the row, with
+    /// every engine.
     pub(super) fn with_whole_rows(&self, call: &ast::Function) -> Option<ast::Expr> {
         use ast::{FunctionArg::Unnamed, FunctionArgExpr as Argument, FunctionArguments::List};
         let makes_json = || {
@@ -165,14 +167,14 @@ impl Binder<'_> {
         is_relation && !self.has_column(&parts) && !self.is_variable(&parts)
     }
 
-    /// The fields of a row constructor. Its literals have no type yet.
+    /// Binds a row constructor and returns its fields. Literals among them stay untyped.
     pub(super) fn constructor_fields(&mut self, e: &ast::Expr) -> Result<Vec<Expr>> {
         let fields = constructed(self.expr(e)?);
         let fields = fields.map_err(|_| Failure::internal("not a row constructor"))?;
         Ok(fields.into_iter().map(|e| self.reopened(e)).collect())
     }
 
-    /// A row of one expression per field. Each is converted as by an assignment.
+    /// Builds a row of type `of` from one expression per field, applying assignment casts.
     pub(super) fn make_row(&mut self, of: RowType, fields: Vec<Expr>) -> Result<Expr> {
         self.row_as(RowType::ANY, fields, of, false)
     }
@@ -275,7 +277,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A row as one of another type.
+    /// Converts a row value to the row type `to`.
     pub(super) fn convert_row(&mut self, e: Expr, to: RowType, explicit: bool) -> Result<Expr> {
         let from = match e.data_type() {
             DataType::Record(from) => from,
@@ -304,7 +306,8 @@ impl Binder<'_> {
         })
     }
 
-    /// A constructor that is compared with `other`: its literals take the types of the other's fields.
+    /// Prepares a row constructor for comparison with `other`: its untyped literals take the types of the corresponding
+    /// fields of `other`.
     pub(super) fn beside_row(&mut self, e: Expr, other: &Expr) -> Result<Expr> {
         let (Some(own), Some(others)) = (fields_of(&e), fields_of(other)) else {
             return Ok(e);
@@ -515,7 +518,8 @@ impl Binder<'_> {
         Some((marker, DataType::Bool))
     }
 
-    /// Adds the markers that were asked for to the relations of a FROM clause, with its WHERE clause.
+    /// Adds the requested marker columns to the relations of a `FROM` clause. A marker is a constant column that shows
+    /// whether an outer join found a match. `rel` may include the `WHERE` filter.
     pub(super) fn add_markers(&mut self, rel: &mut Rel) {
         match rel {
             _ if self.rows.markers.is_empty() => {}
@@ -542,7 +546,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Fails if a marker was asked for where none can be added.
+    /// Fails if the whole row of an outer join's nullable side is used where no marker column can be added to detect a
+    /// missing match.
     pub(super) fn check_markers(&self) -> Result<()> {
         match self.rows.markers.is_empty() {
             true => Ok(()),

@@ -23,7 +23,7 @@ fn text(value: impl Into<String>) -> Expr {
     Expr::Constant(Value::Text(value.into()), TEXT)
 }
 
-/// The OID below the call that marks it.
+/// Strips the call that marks an expression as a `regclass` or similar type, and returns the plain OID expression.
 pub(super) fn unmarked(e: Expr) -> Expr {
     match e {
         Expr::Call {
@@ -87,7 +87,7 @@ impl Binder<'_> {
         )
     }
 
-    /// A value on its way into a column of such a type.
+    /// Converts a value for assignment to a column of a catalog type such as `oid`, `name` or `regclass`.
     pub(super) fn as_catalog_type(&mut self, e: Expr, to: CatalogType) -> Result<Expr> {
         self.show_parameter(&e, Some(to));
         match to {
@@ -103,7 +103,8 @@ impl Binder<'_> {
         }
     }
 
-    /// A name or a number as a value of an object identifier type. An unknown name is NULL unless `must_exist`.
+    /// Converts a name or a number to an object identifier type such as `regclass`. An unknown name becomes NULL unless
+    /// `must_exist` is set.
     pub(super) fn registered(
         &mut self,
         e: Expr,
@@ -148,7 +149,7 @@ impl Binder<'_> {
         self.call(registry.type_name(), vec![oid], Span::empty())
     }
 
-    /// A text that is compared with an object identifier names an object too.
+    /// Converts the text `e` to an object identifier, such as a `regclass`, if it is compared with one (`other`).
     pub(super) fn beside_registered(&mut self, e: Expr, other: &Expr) -> Result<Expr> {
         let is_name = matches!(e, Expr::Unknown(Unknown::Text(..)))
             || matches!(type_of(&e), Some(DataType::Text(_)));
@@ -158,8 +159,8 @@ impl Binder<'_> {
         }
     }
 
-    /// An object identifier as its name, or as its number if there is no such object. Any other expression
-    /// stays as it is.
+    /// Converts an object identifier such as a `regclass` to the object's name, or to its number if there is no such
+    /// object. Returns other expressions unchanged.
     pub(super) fn as_name(&mut self, e: Expr) -> Result<Expr> {
         match self.shown_as(&e) {
             Some(CatalogType::Registered(registry) | CatalogType::AllRegistered(registry)) => {
@@ -173,7 +174,7 @@ impl Binder<'_> {
         self.call(NAME, vec![text(registry.type_name()), oid], Span::empty())
     }
 
-    /// The arguments of a call, with names for object identifiers if the function takes any type.
+    /// Converts the object identifiers among a call's arguments to their names, if the function accepts any type.
     pub(super) fn named_arguments(
         &mut self,
         name: &str,
@@ -189,7 +190,8 @@ impl Binder<'_> {
         arguments.into_iter().map(|e| self.as_name(e)).collect()
     }
 
-    /// Items of a select list that a grouping has turned into columns remain object identifiers.
+    /// Restores the object identifier types, such as `regclass`, of select list items that grouping has replaced with
+    /// column references.
     pub(super) fn keep_registries(
         &mut self,
         items: &[(String, Expr)],

@@ -27,7 +27,7 @@ impl Binder<'_> {
         self.table_or_only(name, alias, false)
     }
 
-    /// `is_only`: the partitions of a table are not meant.
+    /// Binds a relation that is referenced by name. With `is_only` (`ONLY`), the partitions of a table are excluded.
     pub(super) fn table_or_only(
         &mut self,
         name: &ast::ObjectName,
@@ -277,12 +277,12 @@ impl Binder<'_> {
         self.read_virtual(found, stem, alias)
     }
 
-    /// The relation that a name means, whether there is one or not.
+    /// Resolves a name along the search path to a schema-qualified name. The relation need not exist.
     pub(super) fn relation_name(&self, schema: Option<&str>, name: &str) -> RelationName {
         catalog_tables::find_relation(&self.path, schema, name, |name| self.is_in_sight(name))
     }
 
-    /// 42P01, with the name that may have been meant.
+    /// Builds the 42P01 error for an unknown relation, with a suggestion of a similar name.
     pub(super) fn no_table(&self, written: &ast::ObjectName, name: &str) -> Failure {
         let shown = name_parts(written).map_or_else(
             |_| written.to_string(),
@@ -328,7 +328,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The columns of a collection as another relation of the statement has them.
+    /// Returns the columns of a table with fresh column ids, for another reference to it in the statement.
     pub(super) fn columns_of(&mut self, collection: &Collection) -> Vec<NamedColumn> {
         let named = |c: &nodedb_types::schema::Column| {
             let id = self.column_id();
@@ -388,8 +388,8 @@ impl Binder<'_> {
     }
 }
 
-/// Whether a scan knows an index. An invalid fulltext index is kept, because it defines what a text search means. So
-/// views and policies with a search can still be bound, and only planning the search fails.
+/// Whether an index is visible to scans. An invalid full-text index is, because it defines what a text search means. Views
+/// and policies with a search can then still be bound, and only planning the search fails.
 pub(super) fn is_for_scans(index: &nodedb_types::Index) -> bool {
     match index.state {
         IndexState::WriteOnly => false,

@@ -22,13 +22,14 @@ pub enum Resolution {
     Column {
         origin: Origin,
         position: Option<usize>,
-        /// Its type's family, which decides how it compares: `n > '10'` means something else for a text.
+        /// The family of the column's type, which decides how values compare. For example, `n > '10'` means something else
+        /// for text than for a number.
         family: Option<Cow<'static, str>>,
     },
     /// A top-level field of a document, or the whole document if `name` is `None`.
     Field {
         origin: Origin,
-        /// `None` for a policy's own table and for the sides of an `ASOF JOIN`.
+        /// The table that holds the document. `None` for a policy's own table and for the sides of an `ASOF JOIN`.
         table: Option<RelationName>,
         name: Option<String>,
     },
@@ -74,7 +75,8 @@ pub fn is_view_shadowed(view: &Arc<View>, context: &BindContext<'_>) -> bool {
     view_resolutions(view, context).ok() != view_resolutions(&new, context).ok()
 }
 
-/// The same for the condition of a policy.
+/// Whether creating a row policy again from its text would change its meaning. A stored policy does not see columns that
+/// were added later; a new one does.
 pub fn is_policy_shadowed(
     table: &Arc<Collection>,
     condition: &Condition,
@@ -93,7 +95,8 @@ impl<'a> Binder<'a> {
         binder
     }
 
-    /// Records that a name resolved to `column`, `depth` query levels up. `field`: the first step into the column.
+    /// Records that a name resolved to `column`, `depth` query levels up. `field` is the first path step if the name refers
+    /// to a field inside the column.
     pub(super) fn record_column(&mut self, depth: usize, column: ColumnId, field: Option<&String>) {
         if let Some(resolutions) = &mut self.resolutions {
             let scope = &self.scopes[self.scopes.len() - 1 - depth];

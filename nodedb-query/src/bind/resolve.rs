@@ -37,7 +37,7 @@ use crate::ObjectLiteral;
 use crate::catalog_tables::is_system_relation;
 use crate::context::BindContext;
 
-/// Another name for a table or for one of its columns.
+/// Describes the renaming of a table or of one of its columns.
 #[derive(Debug, Clone)]
 pub struct Rename {
     pub table: RelationName,
@@ -77,7 +77,8 @@ pub(super) struct Renamed {
 }
 
 impl Renamed {
-    /// For a relation that shows columns of this one under their names. `ids`: each column here, and its id there.
+    /// Carries the rename over to a relation that exposes this relation's columns under the same names. `ids` maps each
+    /// column id here to its id there.
     pub(super) fn passed_on(self, ids: &[(ColumnId, ColumnId)]) -> Renamed {
         let found = ids.iter().find(|(own, _)| Some(*own) == self.column);
         Renamed {
@@ -95,13 +96,14 @@ enum RenamedTable {
     Own,
 }
 
-/// The notes for one text.
+/// Records what each name in one definition resolves to, so that the definition can be stored with resolved names.
 #[derive(Default)]
 pub(super) struct Resolver {
     pub edits: Edits,
     /// Names of columns are qualified where at least so many scopes are open. `None`: nowhere.
     qualifies_from: Option<usize>,
-    /// Names in `public` get their schema too, for a text that is bound with the search path of its reader.
+    /// Whether names in `public` are also qualified with their schema. This is needed for a text that will be bound under
+    /// its reader's search path.
     pub qualifies_public: bool,
     rename: Option<Rename>,
     /// The renamed column keeps its old name by a list of aliases.
@@ -138,8 +140,8 @@ impl Resolver {
         }
     }
 
-    /// Gives a noted literal another text. `position` is 0 if it is not known. False if the literal cannot be told from
-    /// others, or belongs to an existing definition that follows a rename.
+    /// Replaces the text of a recorded string literal. `position` is 0 if it is unknown. Returns false if the literal
+    /// cannot be identified uniquely, or if an existing definition is being rewritten for a rename.
     pub(super) fn replace_literal(&mut self, text: &str, position: u32, new: String) -> bool {
         let noted = self.literals.get(text).into_iter().flatten();
         let mut found = noted.filter(|(_, own)| position == 0 || **own == position);
@@ -152,7 +154,7 @@ impl Resolver {
         true
     }
 
-    /// The name that a relation has from now on.
+    /// Returns the name that a relation has after the rename being applied, if any.
     pub(super) fn name_afterwards(&self, name: &RelationName) -> RelationName {
         match &self.rename {
             Some(rename) if rename.table == *name && rename.column.is_none() => rename.relation(),
@@ -200,7 +202,7 @@ impl Resolver {
     }
 }
 
-/// The view with the new name of something that it reads.
+/// Returns a copy of a view, updated for the rename of a relation or column that it reads.
 pub fn renamed_view(view: &Arc<View>, rename: &Rename, context: &BindContext<'_>) -> Result<View> {
     let query = parse::query(&view.query)?;
     let edits = follow(rename, Some(1), context, |binder| {
@@ -216,7 +218,7 @@ pub fn renamed_view(view: &Arc<View>, rename: &Rename, context: &BindContext<'_>
     })
 }
 
-/// The same for the condition of one of a table's policies.
+/// Returns a copy of a row policy's condition, updated for the rename of a relation or column that it reads.
 pub fn renamed_condition(
     table: &Arc<Collection>,
     condition: &Condition,
@@ -237,7 +239,8 @@ pub fn renamed_condition(
     })
 }
 
-/// The same for an expression over one row of the renamed table: a check, a generated column or a part of an index.
+/// Rewrites an expression over one row of a table for a rename of that table or its column. The expression is a check, a
+/// generated column or a part of an index.
 pub fn renamed_expression(
     table: &Arc<Collection>,
     text: &str,
@@ -286,7 +289,7 @@ fn renamed_reads(reads: &[(RelationName, usize)], rename: &Rename) -> Vec<(Relat
 }
 
 impl Binder<'_> {
-    /// Binds another text than the one that is being resolved.
+    /// Runs `bind` without recording name resolutions. Use it for text that is not part of the definition being resolved.
     pub(super) fn unresolved<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
         let resolver = self.resolver.take();
         let bound = self.without_variables(bind);
@@ -294,7 +297,8 @@ impl Binder<'_> {
         bound
     }
 
-    /// How a rename affects the table of a definition. `columns`: those of its scan.
+    /// Returns how the current rename affects the table that a definition belongs to. `columns` are the column ids of the
+    /// table's scan.
     pub(super) fn renamed_own(&self, table: &Collection, columns: &[ColumnId]) -> Renamed {
         let rename = self
             .resolver
@@ -485,7 +489,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Notes the columns that a `*` stands for. `of`: the relation before it.
+    /// Records the columns that a `*` expands to. `of` is the relation `t` in `t.*`.
     pub(super) fn note_star(
         &mut self,
         star: Span,
@@ -517,7 +521,8 @@ impl Binder<'_> {
         resolver.edits.stars.insert(star.start, items);
     }
 
-    /// Binds an item of a select list that has no alias. It gets one if it names a renamed column.
+    /// Binds a select list item that has no alias. If the item references a renamed column, an alias is added to keep its
+    /// output name.
     pub(super) fn keeping_label<T>(&mut self, item: &Expr, bind: impl FnOnce(&mut Self) -> T) -> T {
         let before = self.resolver.as_ref().map(|resolver| resolver.followed);
         let bound = bind(self);

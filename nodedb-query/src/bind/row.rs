@@ -63,7 +63,8 @@ fn unequal() -> Failure {
 }
 
 impl Binder<'_> {
-    /// Compares two row constructors column by column. Unlike row values, they are not equal where both have a NULL.
+    /// Compares two row constructors column by column. Unlike in a comparison of row values, two NULLs do not count as
+    /// equal.
     pub(super) fn compare_rows(
         &mut self,
         op: CompareOp,
@@ -95,7 +96,7 @@ impl Binder<'_> {
         Ok(Expr::all(terms))
     }
 
-    /// `row IS NULL`: every column is; `row IS NOT NULL`: no column is.
+    /// Binds `row IS NULL`, which is true if every column is NULL, or `row IS NOT NULL`, which is true if no column is.
     pub(super) fn row_is_null(&mut self, items: &[&ast::Expr], negated: bool) -> Result<Expr> {
         let mut terms = Vec::new();
         for item in items {
@@ -106,8 +107,8 @@ impl Binder<'_> {
         Ok(Expr::all(terms))
     }
 
-    /// `(a, b) IN (query)`: true for a row of the query that equals it, else unknown for one of
-    /// which that is unknown, else false.
+    /// Binds `(a, b) IN (query)`. The result is true if any row of the query is equal, NULL if none is equal but a
+    /// comparison is NULL, and false otherwise.
     pub(super) fn row_in_subquery(
         &mut self,
         items: &[&ast::Expr],

@@ -40,7 +40,7 @@ struct Tail<'q> {
 }
 
 impl Binder<'_> {
-    /// A whole query. Columns that it shows are in `columns`; the relation may carry more.
+    /// Binds a complete query. The result's `columns` lists the output columns; its relation may carry additional ones.
     pub(super) fn query(&mut self, query: &ast::Query) -> Result<Query> {
         if !query.locks.is_empty() {
             return self.locking_subquery(query);
@@ -97,7 +97,7 @@ impl Binder<'_> {
         })
     }
 
-    /// A query with nothing but the queries around it in scope of its clauses.
+    /// Binds a nested query. It can reference the enclosing queries, but has its own grouping and window state.
     pub(super) fn inner(&mut self, query: &ast::Query) -> Result<Query> {
         let grouping = self.grouping.take();
         self.around.push(Around {
@@ -695,7 +695,7 @@ impl Binder<'_> {
     }
 }
 
-/// The query with exactly the columns it shows, in their order, each of its own.
+/// Projects a query to exactly its output columns, in order and with each column id only once.
 pub(super) fn exact(query: Query) -> Query {
     if let Rel::Project { expressions, .. } = &query.rel
         && expressions
@@ -720,7 +720,7 @@ pub(super) fn exact(query: Query) -> Query {
     }
 }
 
-/// Types of output columns, `None` where a bare string literal stands.
+/// Returns the types of a query's output columns, with `None` for an untyped string or NULL literal.
 pub(super) fn open_types(rel: &Rel, columns: &[(ColumnId, ResultColumn)]) -> Vec<Option<DataType>> {
     columns
         .iter()
@@ -776,7 +776,7 @@ pub(super) fn ordinal(e: &ast::Expr) -> Option<i64> {
     }
 }
 
-/// Fails with 42601 for a quoted text where a column was meant: it would neither order nor group.
+/// Fails with 42601 if a sort or grouping key is a string literal, which would neither order nor group the rows.
 pub(super) fn refuse_text_constant(e: &ast::Expr, clause: &str) -> Result<()> {
     match e {
         ast::Expr::Value(v) if matches!(v.value, ast::Value::SingleQuotedString(_)) => {

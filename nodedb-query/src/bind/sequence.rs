@@ -28,8 +28,8 @@ fn generated(message: String, column: &str) -> Failure {
         .with_detail(format!("Column \"{column}\" is a generated column."))
 }
 
-/// Evaluates calls of sequences and routines after the order and the limit of their query, as PostgreSQL does. So they
-/// follow the order, and are not made for rows beyond the limit. They are made for rows that an offset skips.
+/// Moves sequence and routine calls after the query's `ORDER BY` and `LIMIT`, as PostgreSQL does. The calls then run in
+/// sort order and not for rows beyond the limit. They still run for rows that `OFFSET` skips.
 pub(super) fn called_last(mut query: Query) -> Query {
     if let Rel::Limit {
         input,
@@ -131,7 +131,8 @@ impl Binder<'_> {
         }
     }
 
-    /// A value as it stands in the VALUES of an INSERT.
+    /// Binds one item in the `VALUES` of an `INSERT`. Uses the default for `DEFAULT`, and for an identity column under
+    /// `OVERRIDING USER VALUE`.
     pub(super) fn inserted_value(
         &mut self,
         e: &ast::Expr,
@@ -148,7 +149,8 @@ impl Binder<'_> {
         }
     }
 
-    /// The columns of a query whose rows are inserted.
+    /// Returns the values that `INSERT … SELECT` writes. Under `OVERRIDING USER VALUE`, an identity column gets its default
+    /// instead of the value from the query.
     pub(super) fn inserted_columns(
         &mut self,
         row: Vec<Expr>,
@@ -163,7 +165,7 @@ impl Binder<'_> {
         .collect()
     }
 
-    /// Refuses to change a column that is always generated, but for its default.
+    /// Fails if an `UPDATE` sets a `GENERATED ALWAYS` column to anything other than `DEFAULT`.
     pub(super) fn check_updatable(
         &self,
         value: &ast::Expr,
@@ -182,7 +184,7 @@ impl Binder<'_> {
         Err(always_generated(message, &column.name))
     }
 
-    /// `nextval`, `currval` or `setval`: a name that is written out is looked up now, any other when
+    /// Binds a call of `nextval`, `currval` or `setval`. A literal sequence name is looked up now, and a computed name when
     /// the statement runs.
     pub(super) fn sequence_call(
         &mut self,

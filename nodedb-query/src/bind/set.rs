@@ -28,7 +28,7 @@ use super::name::{NamedColumn, NamedRelation, Scope, fold_case};
 use super::populate::Populate;
 use super::{Binder, type_of};
 
-/// The rows of a relation, once for each value of these calls.
+/// Applies set-returning calls to a relation, repeating each input row for every value that the calls produce.
 pub(super) fn expanded(rel: Rel, mut calls: Vec<(ColumnId, SetCall)>) -> Rel {
     if calls.is_empty() {
         return rel;
@@ -81,7 +81,7 @@ impl Binder<'_> {
         bound
     }
 
-    /// A call in an expression: a column of what the select list is computed from.
+    /// Binds a set-returning call in a select list. Returns a reference to the column that will hold its values.
     pub(super) fn set_call(&mut self, name: &str, call: &ast::Function) -> Result<Expr> {
         let span = call.name.span();
         if self.sets.is_none() {
@@ -123,7 +123,8 @@ impl Binder<'_> {
         }
     }
 
-    /// `json_each(…)` and its like in a select list: a row value of the columns that it has in FROM.
+    /// Binds a multi-column set-returning function such as `json_each(…)` in a select list. Its columns become the fields
+    /// of one row value.
     pub(super) fn record_call(
         &mut self,
         name: &str,
@@ -146,7 +147,8 @@ impl Binder<'_> {
         self.make_row(of, fields)
     }
 
-    /// The elements of an array and their type; those of an `int2vector` as text.
+    /// Builds the set-returning call that unnests an array, and returns it with the element type. The elements of an
+    /// `int2vector` are produced as text.
     pub(super) fn unnested(&mut self, array: Expr) -> Result<(SetCall, DataType)> {
         match self.shown_as(&array) {
             Some(CatalogType::Numbers(element)) => {
@@ -261,8 +263,8 @@ impl Binder<'_> {
         }
     }
 
-    /// `generate_series(…)` and its like, and functions of one value, as relations. What stands
-    /// before them in FROM is in their sight.
+    /// Binds a function in `FROM`, either set-returning like `generate_series(…)` or scalar. Its arguments can reference
+    /// earlier `FROM` items.
     pub(super) fn table_function(
         &mut self,
         name: &ast::ObjectName,
@@ -392,8 +394,7 @@ impl Binder<'_> {
         }
     }
 
-    /// `unnest(…)` in FROM: the elements of arrays side by side, a column for each, and one that counts
-    /// them.
+    /// Binds `unnest(…)` in `FROM`. The result has one column per array, and a row number column for `WITH ORDINALITY`.
     pub(super) fn unnest(
         &mut self,
         arrays: &[ast::Expr],
@@ -523,7 +524,8 @@ impl Binder<'_> {
         Ok((rel, named(function.to_owned(), columns, alias)?))
     }
 
-    /// An argument of a relation, which refers to others as a query inside would.
+    /// Binds an argument of a function in `FROM`. References to other `FROM` items become outer references, as in a lateral
+    /// subquery.
     pub(super) fn beside(&mut self, e: &ast::Expr) -> Result<Expr> {
         let grouping = self.grouping.take();
         let windows = self.windows.take();
@@ -598,7 +600,7 @@ fn greater(a: &Expr, b: Expr) -> Expr {
     }
 }
 
-/// One row without columns.
+/// Returns a relation with one row and no columns.
 pub(super) fn no_columns() -> Rel {
     Rel::Values {
         columns: Vec::new(),

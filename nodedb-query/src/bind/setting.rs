@@ -18,7 +18,8 @@ use super::{Binder, type_of};
 const TEXT: DataType = DataType::Text(None);
 
 impl Binder<'_> {
-    /// The full form of a call of text search or of a JSON path. Otherwise the arguments stay.
+    /// Rebuilds a text search or JSON path call so that the session setting it depends on is an explicit argument. For any
+    /// other call, returns `None` and leaves `arguments` unchanged.
     pub(super) fn call_with_setting(
         &mut self,
         function: &Function,
@@ -52,7 +53,8 @@ impl Binder<'_> {
         self.call(name, given, span).map(Some)
     }
 
-    /// The same for the arguments of a set-returning function.
+    /// Adds the session's time zone or text search configuration to the arguments of a set-returning function that depends
+    /// on it.
     pub(super) fn set_arguments(&mut self, name: &str, arguments: Vec<Expr>) -> Result<Vec<Expr>> {
         match (name, arguments.len()) {
             ("jsonb_path_query_tz", 2..=4) => Ok(self.with_path_zone(arguments)),

@@ -16,7 +16,7 @@ use super::row::row_of;
 /// Nodes up to which an operand is copied.
 const COPIED_NODES_MAX: usize = 64;
 
-/// The left side of several comparisons.
+/// An operand that several comparisons use as their left side, as in `BETWEEN` or a simple `CASE`.
 pub(super) struct Operand<'e> {
     written: &'e ast::Expr,
     /// What stands in each comparison. `None` for a row and for an operand without a type, which are bound for each.
@@ -26,7 +26,7 @@ pub(super) struct Operand<'e> {
 }
 
 impl Operand<'_> {
-    /// The same, but evaluated for each comparison if it is volatile.
+    /// Makes a volatile operand be evaluated again for each comparison, instead of once. Other operands are unchanged.
     pub(super) fn repeating_volatile(self) -> Self {
         match self.shared.as_ref().is_some_and(Expr::is_volatile) {
             true => Operand {
@@ -38,7 +38,7 @@ impl Operand<'_> {
         }
     }
 
-    /// The construct whose comparisons use this operand.
+    /// Wraps `body`, the comparisons that use this operand, so that a shared operand is evaluated once.
     pub(super) fn around(self, body: Expr) -> Expr {
         with_shared(self.shared, body)
     }
@@ -72,13 +72,14 @@ impl Binder<'_> {
         Err(Failure::new(SqlState::StatementTooComplex, message))
     }
 
-    /// One more copy of an expression.
+    /// Clones an expression and counts its nodes against the statement's size limit.
     pub(super) fn copy(&mut self, e: &Expr) -> Result<Expr> {
         self.count_expressions(nodes(e))?;
         Ok(e.clone())
     }
 
-    /// What stands for an operand at each of its uses, and the value for [`with_shared`].
+    /// Prepares an operand for repeated use. Returns the expression to put at each use, and the value to pass to
+    /// [`with_shared`] if the operand is computed only once.
     pub(super) fn share(&self, e: Expr) -> (Expr, Option<Expr>) {
         let is_costly = || {
             e.any(|part| {

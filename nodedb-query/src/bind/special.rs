@@ -68,7 +68,7 @@ impl Binder<'_> {
         Ok(cast)
     }
 
-    /// 42846 if there is no such cast.
+    /// Fails with 42846 if the expression cannot be cast explicitly to `to`.
     pub(super) fn check_cast(&self, bound: &Expr, to: DataType, span: Span) -> Result<()> {
         if let Some(from) = type_of(bound)
             && !self.is_field(bound)
@@ -125,7 +125,7 @@ impl Binder<'_> {
         self.function_of(name, &arguments, e.start())
     }
 
-    /// A call by name.
+    /// Binds a function call.
     pub(super) fn function(&mut self, function: &ast::Function) -> Result<Expr> {
         let span = function.name.span();
         let (schema, name, _) = schema_and_name(&function.name)?;
@@ -289,7 +289,7 @@ impl Binder<'_> {
         list.iter().map(|e| self.expr(e)).collect()
     }
 
-    /// The arguments of a call that allows nothing but expressions.
+    /// Returns the arguments of a call. Fails if the call has anything other than plain expressions as arguments.
     pub(super) fn plain_arguments<'f>(
         &self,
         function: &'f ast::Function,

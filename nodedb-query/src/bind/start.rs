@@ -11,7 +11,7 @@ use sqlparser::tokenizer::Span;
 const WALK_UNITS: usize = 1024;
 
 pub(super) trait Start {
-    /// A span that starts where the whole does.
+    /// Returns a span that begins at the start of this syntax node.
     fn start(&self) -> Span;
 }
 

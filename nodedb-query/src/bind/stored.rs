@@ -16,12 +16,12 @@ use super::expression::string_value;
 use super::resolve::Resolver;
 use crate::context::BindContext;
 
-/// Where the text of a definition stands.
+/// The kind of object that a stored definition belongs to, with the context needed to bind its text.
 #[derive(Clone, Copy)]
 pub enum Place<'a> {
     /// The default of a column or a domain of this type.
     Default(DataType),
-    /// An expression over a table's row, and the type of the column that it gives, if it is a generated one.
+    /// An expression over a table's row. For a generated column, the second field is the column's type.
     Row(&'a Arc<Collection>, Option<DataType>),
     Policy(&'a Arc<Collection>, &'a Condition),
     View(&'a View),
@@ -34,8 +34,8 @@ pub enum Place<'a> {
 /// The literals of a definition that are read as an enum or a row, each with its position in the text.
 pub(super) type Literals = Vec<(u32, Value)>;
 
-/// Binds a definition. Returns the types of what it gives, and its text in which each literal of an enum or a row is
-/// written with the definitions that `link` gives its type. That text is 0A000 if such a literal cannot be found.
+/// Binds a stored definition again for `ALTER TYPE`. Returns its result types, and its text with each enum or row literal
+/// rewritten for the type that `link` returns. The text is a 0A000 error if such a literal cannot be located.
 pub fn rebound(
     place: Place<'_>,
     definition: &str,

@@ -96,7 +96,7 @@ impl Binder<'_> {
             .with_hint("Write it in the form of ISO 8601, with the offset of its time zone."))
     }
 
-    /// A call of a function whose second argument is the session's style.
+    /// Builds a function call, inserting the session's style (its time zone and output formats) as the second argument.
     pub(super) fn call_in_style(
         &self,
         function: &'static Function,
@@ -107,7 +107,8 @@ impl Binder<'_> {
         super::record::call(function, arguments, returns)
     }
 
-    /// A cast whose result depends on the formats. Any other expression is handed back.
+    /// Builds a cast whose result depends on session formats such as `DateStyle`. If this cast does not, returns the
+    /// operand unchanged as the inner `Err`.
     pub(super) fn cast_in_formats(
         &mut self,
         e: Expr,
@@ -135,7 +136,8 @@ impl Binder<'_> {
         self.convert(text, to, explicit).map(Ok)
     }
 
-    /// Replaces the argument of a function that writes it out, if the formats change its text. Says whether they do.
+    /// Wraps a function argument so that it is printed in the session's formats, if they change its text. Returns whether
+    /// it did so.
     pub(super) fn show_in_formats(&self, e: &mut Expr, is_json: bool) -> bool {
         let of = e.data_type();
         if !self.formats().change_output(of) {

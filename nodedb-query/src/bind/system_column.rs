@@ -20,7 +20,7 @@ pub const INTERNAL_CTID: &str = "\0ctid";
 pub(super) const NAMES: [&str; 3] = [CTID, TABLEOID, INTERNAL_CTID];
 
 impl Binder<'_> {
-    /// The system column of the one of these relations that has it. They are in the scope at `depth`.
+    /// Resolves the system column `name` in whichever of `relations` has it. `depth` is the depth of their scope.
     pub(super) fn system_column(
         &mut self,
         relations: &[NamedRelation],
@@ -86,7 +86,7 @@ impl Binder<'_> {
         self.call("oid", vec![oid], sqlparser::tokenizer::Span::empty())
     }
 
-    /// A new column for a system column that a relation computes.
+    /// Allocates a column for `ctid` or `tableoid`, for a relation that computes the value itself.
     pub(super) fn new_system_column(&mut self, name: &str) -> NamedColumn {
         let id = self.column_id();
         if name == TABLEOID {

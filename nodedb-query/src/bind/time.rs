@@ -27,7 +27,7 @@ impl Binder<'_> {
         })
     }
 
-    /// `current_timestamp(n)` and its like.
+    /// Binds `current_timestamp(n)` or a similar function that takes a precision.
     pub(super) fn rounded_now(&mut self, name: &str, digits: &ast::Expr) -> Result<Expr> {
         let (ast::Expr::Value(_), Expr::Constant(Value::Int4(digits), _)) =
             (digits, self.expr(digits)?)
@@ -59,7 +59,8 @@ impl Binder<'_> {
         self.function_of("overlaps", &arguments, span)
     }
 
-    /// `'today'` and its like, and a `timetz` whose offset is that of the session's zone today.
+    /// Binds a literal whose value depends on the current time: `'now'`, `'today'` and similar words, or a `timetz` that
+    /// takes today's offset of the session's zone. Returns `None` for other literals.
     pub(super) fn named_moment(&mut self, text: &str, to: DataType) -> Result<Option<Expr>> {
         let has_date = match to {
             DataType::Date | DataType::Timestamp | DataType::TimestampTz => true,
@@ -105,7 +106,8 @@ impl Binder<'_> {
     }
 }
 
-/// The days from today that a word of a literal in lower case stands for, and its other words.
+/// Finds `yesterday`, `today` or `tomorrow` in a lower-case literal. Returns its offset from today in days, and the rest of
+/// the literal.
 pub(super) fn named_day(literal: &str) -> Option<(i32, String)> {
     let mut names = (-1..).zip(["yesterday", "today", "tomorrow"]);
     let (days, name) =

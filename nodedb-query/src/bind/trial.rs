@@ -12,17 +12,18 @@ use nodedb_types::{Collection, Result};
 use super::Binder;
 use crate::context::BindContext;
 
-/// A new value for a column, in terms of the rows that there are.
+/// A dry run of the expression that computes a column's new value from the existing rows. It counts the rows that would
+/// fail.
 pub struct Trial {
     e: Expr,
-    /// Columns of the collection that it reads; batches have these, in this order.
+    /// The table columns that the expression reads. Input batches must have these columns, in this order.
     pub reads: Vec<usize>,
     refuses_nulls: bool,
 }
 
 impl Trial {
-    /// `changed`: the collection as it is to be. `text`: the value of its column `target` in terms of
-    /// `collection`. Fails with 42804 for a value of a type that the column does not take.
+    /// Binds `text`, an expression over `collection`, as the new value of column `target` of `changed`, the table after the
+    /// change. Fails with 42804 if the column does not accept the expression's type.
     pub fn new(
         collection: &Arc<Collection>,
         changed: &Collection,
@@ -51,7 +52,7 @@ impl Trial {
         })
     }
 
-    /// For how many rows there is no value, or none that the column takes.
+    /// Counts the rows for which the expression fails or gives a value that the column rejects.
     pub fn failing(&self, rows: &RecordBatch) -> Result<u64> {
         match eval::evaluate(&self.e, rows) {
             Ok(values) if self.refuses_nulls => Ok(values.null_count() as u64),

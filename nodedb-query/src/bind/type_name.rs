@@ -38,7 +38,7 @@ pub fn check_column_type(column: &str, of: DataType) -> Result<()> {
     }
 }
 
-/// A type with the definition that it has in this catalog.
+/// Returns the type linked to its current definition in `catalog`.
 pub(crate) fn current_type(catalog: &dyn Catalog, of: DataType) -> DataType {
     let find = |oid| {
         Some(

@@ -23,18 +23,20 @@ use super::name::{NamedColumn, NamedRelation, fold_case};
 /// The variables that a statement can name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Variables {
-    /// A later one hides an earlier one of the same name.
+    /// The variables in scope. A later entry shadows an earlier one with the same name.
     pub list: Vec<Variable>,
     pub conflict: Conflict,
-    /// The statement is part of an unquoted body, in which a function without a schema is a built-in one.
+    /// Whether the statement is part of an unquoted routine body, where an unqualified function name always means a
+    /// built-in function.
     pub is_resolved: bool,
-    /// The routine reads only so many rows of a query. Later ones must not be locked, nor have their calls made.
+    /// The maximum number of rows that the routine reads from the query. Later rows must not be locked, and their function
+    /// calls must not run.
     pub rows_max: Option<u8>,
     /// The statement is bound to check a new body, and does not run.
     pub is_only_checked: bool,
 }
 
-/// A name of a variable. `$1` is a name like any other.
+/// A name by which a statement can refer to a routine's variable. `$1` also counts as a name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Variable {
     /// The block or routine that can qualify the name.
@@ -45,10 +47,10 @@ pub struct Variable {
     pub shape: Shape,
 }
 
-/// What a variable holds.
+/// The kind of value that a variable holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Shape {
-    /// A record to which nothing was assigned has the type `record`, without fields.
+    /// An ordinary value of this type. An unassigned record has the type `record`, without fields.
     Value(DataType),
     /// An object identifier such as a `regclass`. Its value is the object's name.
     Registered(Registry),
@@ -56,7 +58,7 @@ pub enum Shape {
     TriggerArguments,
 }
 
-/// What a name means that is both a variable and a column.
+/// How to resolve a name that matches both a variable and a column.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Conflict {
     #[default]
@@ -65,7 +67,7 @@ pub enum Conflict {
     UseColumn,
 }
 
-/// Where the value of a parameter comes from.
+/// The variable, or field of a variable, that supplies the value of a statement parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VariableUse {
     pub slot: usize,
@@ -73,14 +75,14 @@ pub struct VariableUse {
     pub field: Option<usize>,
 }
 
-/// What the binder knows of parameters besides their types.
+/// The binder's information about a statement's parameters, apart from their types.
 #[derive(Default)]
 pub(super) struct ParameterNotes {
-    /// Those that stand where any type will do, before anything has told theirs.
+    /// The parameters that were used where any type is accepted, before their own type was inferred.
     pub untyped: Vec<usize>,
-    /// `None` outside of a routine, and while a stored definition is bound.
+    /// The routine's variables in scope. `None` outside a routine, and while a stored definition is being bound.
     pub variables: Option<Arc<Variables>>,
-    /// For each parameter, if there are variables.
+    /// The variable that supplies each parameter, if the statement is in a routine.
     pub uses: Vec<VariableUse>,
     /// The parameter that is a [`Shape::TriggerArguments`].
     from_zero: Option<usize>,
@@ -158,7 +160,7 @@ fn table_variable(name: &str) -> String {
     format!("\0{name}")
 }
 
-/// The 55000 for a field of a record that has none yet.
+/// Builds the 55000 error for accessing a field of a record that has not been assigned yet.
 pub fn unassigned_record(name: &str) -> Failure {
     let message = format!("record \"{name}\" is not assigned yet");
     Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
@@ -187,7 +189,7 @@ impl Binder<'_> {
         variables.is_some_and(|all| all.find(parts).is_some())
     }
 
-    /// The variable that a name means. `None` if it is left to the columns.
+    /// Resolves a name as a routine variable. Returns `None` if the name should be resolved as a column instead.
     pub(super) fn variable(&mut self, written: &[Ident]) -> Result<Option<Expr>> {
         let Some(variables) = self.notes.variables.clone() else {
             return Ok(None);
@@ -244,7 +246,8 @@ impl Binder<'_> {
         self.variable_value(variable, None).map(Some)
     }
 
-    /// The fields of `[label.]name.*`, if that is a record and no relation.
+    /// Expands `[label.]name.*` to the fields of a record variable. Returns `None` if the name is a relation or not a
+    /// record variable.
     pub(super) fn variable_fields(
         &mut self,
         label: Option<&str>,
@@ -304,7 +307,8 @@ impl Binder<'_> {
         matches!(e, Expr::Parameter(index, _) if self.notes.from_zero == Some(*index))
     }
 
-    /// A call that gives a subscript of such an array.
+    /// Binds a call that returns a subscript of a zero-based array (`TG_ARGV`), such as `array_position`. Subtracts 1 from
+    /// the usual result.
     pub(super) fn position_from_zero(
         &mut self,
         name: &str,

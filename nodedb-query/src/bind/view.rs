@@ -17,8 +17,8 @@ use super::resolution::view_resolutions;
 use super::resolve::Resolver;
 use crate::context::BindContext;
 
-/// A view of a query, with its names resolved. Its id is not set yet. `names`: those given for its first columns.
-/// Fails with 42701 when two columns have one name.
+/// Builds a view from a query, with its names resolved. The view's id is not set yet. `names` are the explicit names of its
+/// leading columns. Fails with 42701 if two columns have the same name.
 pub fn view_of(
     name: RelationName,
     query: &ast::Query,
@@ -94,7 +94,7 @@ impl Binder<'_> {
         self.in_view(view, |binder| binder.query(&query))
     }
 
-    /// Binds parts of a view's query, which see nothing of the statement that names the view.
+    /// Runs `bind` in the context of a view's query. Nothing from the statement that references the view is in scope.
     pub(super) fn in_view<T>(
         &mut self,
         view: &Arc<View>,
@@ -160,7 +160,8 @@ impl Binder<'_> {
         }
     }
 
-    /// How many columns of a relation, which has `width`, the view or row policy knows that is bound.
+    /// Returns how many columns of `relation` the view or row policy being bound can see. `width` is the relation's current
+    /// number of columns.
     pub(super) fn width_in_view(&mut self, relation: &RelationName, width: usize) -> usize {
         let known = |reads: &[(RelationName, usize)]| {
             let mut reads = reads.iter();

@@ -55,7 +55,8 @@ fn not_allowed(clause: Clause) -> Failure {
 }
 
 impl Binder<'_> {
-    /// Takes the windows of a WINDOW clause; gives those of the query around, to be put back.
+    /// Brings the windows of a `WINDOW` clause into scope. Returns the enclosing query's windows, which the caller must
+    /// restore.
     pub(super) fn define_windows(
         &mut self,
         definitions: &[ast::NamedWindowDefinition],

@@ -23,38 +23,42 @@ use super::from::{Cte, CteBody};
 use super::name::fold_case;
 use super::{Binder, Template};
 
-/// What a statement does beside its main read or write.
+/// The side effects and other properties of a statement that are collected during binding, apart from its main read or
+/// write.
 #[derive(Default)]
 pub(super) struct Effects {
     /// The tables' rows have to be counted before the statement runs.
     pub shows_row_counts: bool,
-    /// Row policies or a barrier view keep rows from the statement's role.
+    /// Whether row policies or a security barrier view hide rows from the statement's role.
     pub hides_rows: bool,
     /// The first view that the statement reads or writes.
     pub view: Option<nodedb_types::RelationName>,
     /// The owners of the tables, views and routines that the statement uses.
     pub owners: super::permit::Owners,
-    /// What is bound will run. A definition that is only checked can have no parts.
+    /// Whether a statement is being bound for execution. A definition that is only checked cannot have parts that run
+    /// first, such as writes in `WITH`.
     pub is_statement: bool,
-    /// The rows of the query that is bound are locked.
+    /// Whether the query being bound locks its rows.
     pub locks_rows: bool,
-    /// For each scan below a locking clause, by its id: the condition of the rows that may be locked, or why none may.
+    /// For each scan id under a locking clause: the condition on the rows that may be locked, or the error if none may be.
     pub lockable: HashMap<u32, Result<Option<Expr>>>,
-    /// For the same scans: the name that an `OF` list has for them. `None` within a WITH query, which is not locked.
+    /// For each scan id under a locking clause: the name by which an `OF` list refers to the scan. `None` inside a `WITH`
+    /// query, which is not locked.
     pub lock_names: HashMap<u32, Option<String>>,
     /// Some expression calls `pg_notify`.
     pub notifies: bool,
     pub parts: Vec<Part>,
-    /// The indexes without which the definition that is resolved cannot be bound. `None` is a table's primary key.
+    /// The indexes that the definition being resolved needs in order to bind. `None` stands for a table's primary key.
     pub needed_indexes:
         std::cell::RefCell<Vec<(nodedb_types::CollectionId, Option<nodedb_types::IndexId>)>>,
-    /// The views around what is bound that read with the rights of another role.
+    /// The number of enclosing views that read with the privileges of another role.
     pub lending_views: usize,
-    /// Set while the element tables of a graph with `FOR SYSTEM_TIME` are bound.
+    /// The `FOR SYSTEM_TIME` clause of a graph, while the graph's element tables are being bound.
     pub system_time: Option<super::history::Inherited>,
 }
 
-/// A write of a WITH clause, or a query that is computed once because rows are locked for it.
+/// A part of a statement that runs before the rest: a write in a `WITH` clause, or a query that locks rows and so runs only
+/// once.
 pub(super) struct Part {
     pub command: Command,
     pub template: Template,
@@ -63,7 +67,7 @@ pub(super) struct Part {
 }
 
 impl Part {
-    /// The rows that it has returned, for the parts behind it.
+    /// Wraps the rows that this part returned as a virtual table, which later parts of the statement read.
     pub fn with_rows(&self, rows: Vec<RecordBatch>) -> Arc<dyn VirtualTable> {
         Arc::new(PartRows {
             position: OnceLock::new(),
@@ -133,7 +137,7 @@ impl Binder<'_> {
         Ok((command, main, columns))
     }
 
-    /// Adds a part, and returns its index.
+    /// Adds a part that runs before the main statement, and returns its index.
     pub(super) fn add_part(&mut self, (command, template, columns): BoundStatement) -> usize {
         let placeholder = Arc::new(PartRows {
             position: OnceLock::new(),
@@ -148,8 +152,8 @@ impl Binder<'_> {
         self.effects.parts.len() - 1
     }
 
-    /// The whole statement. A query that nothing reads is left out, so it locks nothing: the binder also binds
-    /// queries only to check them, and some twice.
+    /// Combines the main template with the parts that run before it. Queries that nothing reads are dropped, so they lock
+    /// nothing. They exist because the binder binds some queries twice or only to check them.
     pub(super) fn with_earlier_parts(&mut self, main: Template) -> Template {
         let mut parts = Vec::new();
         // From the last, because dropping a part drops its references to earlier ones.
@@ -247,7 +251,8 @@ impl Binder<'_> {
         Ok(self.add_part(bound))
     }
 
-    /// The rows of a part, under a name for `EXPLAIN` and for messages.
+    /// Returns a query that reads the result of the statement's earlier part at `index`. `name` appears in `EXPLAIN` and in
+    /// messages.
     pub(super) fn rows_of_part(&mut self, name: &str, index: usize) -> Result<Query> {
         let part = &self.effects.parts[index];
         let rows = part.placeholder.clone();
@@ -272,7 +277,8 @@ impl Binder<'_> {
         Ok(Query { rel, columns })
     }
 
-    /// Makes a part of a query, and returns its rows. `template`: how the query runs.
+    /// Makes `query` a part that runs before the main statement, and returns a query that reads its result. `template`
+    /// builds the template that runs the part.
     pub(super) fn computed_first(
         &mut self,
         name: &str,
@@ -295,7 +301,8 @@ impl Binder<'_> {
         Ok(rows)
     }
 
-    /// A WITH query that has locked rows is computed once, however often it is named. `query`: its first binding.
+    /// Ensures that a `WITH` query that locks rows runs only once, however often it is referenced. `query` is the result of
+    /// binding its first reference.
     pub(super) fn computed_once(&mut self, at: usize, query: Query) -> Result<Query> {
         let last = self
             .effects

@@ -76,7 +76,7 @@ pub(super) struct WriteTemplate {
     generated: Vec<(usize, Expr)>,
     /// Conditions of new rows, in terms of `columns`.
     checks: Vec<(String, Expr)>,
-    /// Those of row policies.
+    /// The row policy checks that new rows must pass.
     policies: Vec<RowCheck>,
     /// Conditions that cannot be checked row by row.
     check_queries: Option<Arc<[CheckQuery]>>,
@@ -502,7 +502,7 @@ impl Binder<'_> {
             .collect()
     }
 
-    /// A value on its way into a column.
+    /// Converts a value for assignment to the column at position `target`.
     pub(super) fn assigned(
         &mut self,
         collection: &Collection,

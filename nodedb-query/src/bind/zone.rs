@@ -43,7 +43,8 @@ impl Binder<'_> {
         self.call(name, arguments, Span::empty())
     }
 
-    /// A cast whose result depends on the zone. Any other expression is handed back.
+    /// Builds a cast whose result depends on the session's time zone or formats. If this cast does not, returns the operand
+    /// unchanged as the inner `Err`.
     pub(super) fn cast_in_zone(
         &mut self,
         e: Expr,
@@ -113,8 +114,8 @@ impl Binder<'_> {
         Ok(Ok(cast))
     }
 
-    /// The call in the session's zone, if that makes a difference. Otherwise the arguments stay,
-    /// moments among them as the function has to show them.
+    /// Rebuilds a call to use the session's time zone, if that affects its result. Otherwise returns `None` and leaves the
+    /// arguments in place, converting any timestamps that the function prints.
     pub(super) fn call_in_zone(
         &mut self,
         function: &'static Function,
@@ -198,7 +199,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// A moment as the text that it has in JSON; everything else as it is.
+    /// Converts a timestamp to its JSON text in the session's time zone. Returns other expressions unchanged.
     pub(super) fn json_moment(&mut self, mut e: Expr) -> Result<Expr> {
         self.show_moment(&mut e, "session_json")?;
         Ok(e)

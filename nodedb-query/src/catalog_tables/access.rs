@@ -46,7 +46,7 @@ impl Roles {
         Roles(roles.map(|role| (role.id, role.name.clone())).collect())
     }
 
-    /// A role's name; its number where there is none.
+    /// Returns the name of a role, or its id as text if the role is unknown.
     pub(super) fn name(&self, id: RoleId) -> String {
         let known = self.0.get(&id);
         known.map_or_else(|| id.0.to_string(), |name| name.to_string())
@@ -71,7 +71,7 @@ impl Roles {
         access.whole.as_ref().map_or(NULL, |whole| self.list(whole))
     }
 
-    /// The same for a part.
+    /// Returns the access control list of one part of an object, such as a column. It is NULL if the part has no grants.
     pub(super) fn part_acl(&self, access: &Access, part: Part) -> Value {
         let mut grants = access.parts.iter().filter(|g| g.part == part).peekable();
         match grants.peek() {
@@ -96,8 +96,8 @@ impl Snapshot {
         })
     }
 
-    /// Whether `information_schema` shows an object to the role: it owns it, or may do one of these things
-    /// with the whole or with a part.
+    /// Whether `information_schema` shows an object to the current role. It does if the role owns the object, or has one of
+    /// the privileges `what` on it or on one of its columns.
     pub(super) fn shows(&self, kind: ObjectKind, access: &Access, what: Privileges) -> bool {
         let who = self.catalog.who();
         let has_part = || {
@@ -109,7 +109,8 @@ impl Snapshot {
         access.is_owned_by(&who) || !access.allows(kind, &who).common(what).is_empty() || has_part()
     }
 
-    /// The same for a column of a table or a view.
+    /// Whether `information_schema` shows a column to the current role. It does if the role owns the table or view, or has
+    /// a privilege that applies to the column.
     pub(super) fn shows_column(&self, access: &Access, at: usize) -> bool {
         let who = self.catalog.who();
         let of_table = access.allows(ObjectKind::Table, &who);

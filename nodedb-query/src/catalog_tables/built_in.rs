@@ -137,7 +137,7 @@ pub(super) fn oid_of(name: &str) -> i64 {
     OIDS.get(name).copied().unwrap_or(0)
 }
 
-/// Their rows of `pg_proc`.
+/// Returns the `pg_proc` rows of the built-in functions.
 pub(super) fn procedures() -> impl Iterator<Item = Row> {
     routines().map(|(oid, own)| row! {
         oid: oid, proname: &*own.name, pronamespace: PG_CATALOG_OID, proowner: OWNER_OID, prolang: 12, procost: 1.0f32,

@@ -34,7 +34,7 @@ struct Reader {
     path: Arc<SearchPath>,
 }
 
-/// What was computed for one reader.
+/// The cached catalog table rows and lookup maps for one combination of privileges and search path.
 #[derive(Default)]
 pub(super) struct Computed {
     tables: Mutex<HashMap<&'static str, RecordBatch>>,
@@ -43,7 +43,8 @@ pub(super) struct Computed {
 }
 
 impl Computed {
-    /// A new one if the catalog has no cache.
+    /// Returns the cache entry for the snapshot's role and search path. If the catalog has no cache, returns a new, empty
+    /// entry.
     pub fn of(snapshot: &Snapshot) -> Arc<Computed> {
         let Some(cache) = snapshot
             .catalog
@@ -68,7 +69,7 @@ impl Computed {
     }
 }
 
-/// The rows of a table. `compute` is called unless they are known.
+/// Returns the rows of a catalog table from the cache, or calls `compute` if they are not cached.
 pub(super) fn rows(
     snapshot: &Snapshot,
     name: &'static str,

@@ -31,7 +31,7 @@ pub(super) static TABLES: &[Table] = &[
 
 pub(super) struct Constraint {
     pub oid: i64,
-    /// In the schema of its table or domain.
+    /// The constraint's name, in the schema of its table or domain.
     pub name: RelationName,
     pub kind: Kind,
 }
@@ -40,7 +40,7 @@ pub(super) enum Kind {
     /// A primary key, `UNIQUE` or `EXCLUDE`.
     Indexed(Listed),
     Check(Arc<Collection>, Check),
-    /// With the index that it refers to.
+    /// A foreign key, with its table and the index that it references.
     Foreign(Arc<Collection>, Reference, Listed),
     OfDomain(Arc<UserType>, Check),
 }
@@ -185,7 +185,7 @@ impl Constraint {
         }
     }
 
-    /// As `pg_get_constraintdef` gives it.
+    /// Returns the constraint's SQL definition, as `pg_get_constraintdef` prints it.
     pub fn definition(&self, snapshot: &Snapshot, is_pretty: bool) -> String {
         let (show, words) = (&|text: &str| snapshot.expression(text), self.kind_names().1);
         let condition = |text: &str| {

@@ -26,7 +26,7 @@ use super::{Row, Snapshot, Table, index, named, routine_oid};
 
 pub(super) static TABLES: &[Table] = &[named("pg_depend", dependencies)];
 
-/// The table of the catalog that has an object, its OID, and the number of a column or 0.
+/// An object's address in `pg_depend`: the catalog table that lists it, its OID, and a column number or 0.
 #[derive(Clone, Copy)]
 pub(super) struct Object(pub &'static str, pub i64, pub i32);
 

@@ -11,10 +11,10 @@ use nodedb_types::comment::{Comments, Described};
 
 use super::{Row, Snapshot, Table, named};
 
-/// A comment with what it is about, as PostgreSQL numbers it.
+/// A `COMMENT ON` text, with its object identified as in `pg_description`.
 pub(crate) struct Description {
     pub object: i64,
-    /// The catalog's table that has the object.
+    /// The name of the catalog table that lists the object.
     pub class: &'static str,
     /// The number of a column; 0 for the object itself.
     pub column: i32,
@@ -35,7 +35,7 @@ const TRIGGER: &str = "pg_trigger";
 const EXTENSION: &str = "pg_extension";
 const CONSTRAINT: &str = "pg_constraint";
 
-/// Every comment.
+/// Returns all comments on the objects in the catalog.
 pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
     let mut all = Vec::new();
     let mut add = |comments: &Comments, place: &dyn Fn(&Described) -> Option<Place>| {

@@ -82,7 +82,7 @@ fn versions(snapshot: &Snapshot) -> Vec<Values> {
     PACKAGES.into_iter().map(row).collect()
 }
 
-/// `pg_dump` leaves out an extension with a low OID, as one that every database has.
+/// Returns the OID of an extension. `plpgsql` gets a low OID, so that `pg_dump` treats it as built in and omits it.
 pub(super) fn extension_oid(package: &Package) -> i64 {
     if *package == PLPGSQL {
         13_564

@@ -18,7 +18,7 @@ use super::{Row, Snapshot, Table, built_in, named, numbers};
 
 pub(super) static TABLES: &[Table] = &[named("pg_index", indexes), named("pg_indexes", index_view)];
 
-/// An index, or the one that PostgreSQL would have behind a primary key.
+/// An index as the catalog tables list it. It may be the implicit index that PostgreSQL would have for a primary key.
 #[derive(Clone)]
 pub(super) struct Listed {
     pub oid: i64,
@@ -121,7 +121,7 @@ impl Listed {
     }
 }
 
-/// How a stored expression is shown.
+/// A function that formats the text of a stored expression for display.
 pub(super) type Show<'a> = &'a dyn Fn(&str) -> String;
 
 /// The `CREATE INDEX` statement.
@@ -129,7 +129,8 @@ pub fn index_definition(table: &Collection, index: &Index) -> String {
     definition(table, &qualified(&table.name), index, &str::to_owned, None)
 }
 
-/// `trigram_schema`: what qualifies the operator classes of `pg_trgm`.
+/// Returns the `CREATE INDEX` statement of an index. `trigram_schema` is the schema with which to qualify the operator
+/// classes of `pg_trgm`.
 pub(super) fn definition(
     table: &Collection,
     table_name: &str,
@@ -217,7 +218,8 @@ pub(super) fn element(
     .concat()
 }
 
-/// A column's name, or the expression of a hidden one. A field that has become a column is shown as any other column.
+/// Returns the SQL for an index column: its quoted name, or the expression of a hidden column. A document field that has
+/// become a column is printed like any other column.
 pub(super) fn value(table: &Collection, column: usize, show: Show<'_>) -> String {
     let column = &table.columns[column];
     if !column.is_hidden {

@@ -11,7 +11,7 @@ pub(super) struct Layout {
     pub oid: i64,
     pub is_view: bool,
     pub columns: Vec<ResultColumn>,
-    /// What each column has in a row that does not give it: NULL, or its type's zero if it is never NULL.
+    /// The value of each column in a row that omits it: NULL, or the type's zero if the column is never NULL.
     pub defaults: Vec<Value>,
 }
 
@@ -41,7 +41,7 @@ const UNSUPPORTED: &str = "data_type_privileges pg_backend_memory_contexts pg_co
     sql_implementation_info sql_parts sql_sizing view_column_usage";
 
 impl Layout {
-    /// Fails with 0A000 for one that only PostgreSQL has.
+    /// Looks up the layout of a system table or view. Fails with 0A000 if it exists in PostgreSQL but not here.
     pub fn find(schema: &str, name: &str) -> Result<Option<&'static Layout>> {
         let is_in_schema = || {
             schema
@@ -60,7 +60,7 @@ impl Layout {
         }
     }
 
-    /// The OID of a table of `pg_catalog`, as `pg_depend` and `pg_description` name the kind of an object.
+    /// Returns the OID of a `pg_catalog` table. `pg_depend` and `pg_description` use it to identify the kind of an object.
     pub fn class(name: &str) -> i64 {
         BY_NAME.get(name).map_or(0, |layout| layout.oid)
     }

@@ -36,7 +36,7 @@ impl ObjectLiteral {
         all.filter_map(literal).collect()
     }
 
-    /// The literal that an expression is, with the location of its string.
+    /// If the expression is an object literal such as `'t'::regclass`, returns it with the location of its string.
     pub fn of(expression: &Expr) -> Option<(Location, ObjectLiteral)> {
         let (data_type, value) = match expression {
             Expr::Cast {
@@ -58,8 +58,8 @@ impl ObjectLiteral {
         found.ok().flatten()
     }
 
-    /// A string that names under the path `to` what the literal names under `from`. `None` if the literal itself does,
-    /// or if it names nothing.
+    /// Rewrites the literal so that it names the same object under the search path `to` as it does under `from`. Returns
+    /// `None` if the literal needs no change or names no object.
     pub(crate) fn respelled(
         &self,
         snapshot: &Snapshot,

@@ -16,7 +16,7 @@ use nodedb_types::{Collection, DataType, NamespaceId, RelationName};
 
 use super::layout::Layout;
 
-/// The names of columns as SQL lists them.
+/// Returns the quoted names of the given columns, separated by commas.
 pub(crate) fn quoted_columns(collection: &Collection, columns: &[usize]) -> String {
     let names = columns.iter().map(|c| quoted(&collection.columns[*c].name));
     names.collect::<Vec<_>>().join(", ")
@@ -60,7 +60,7 @@ pub(crate) fn namespace_names(catalog: &Arc<dyn Catalog>) -> Vec<(i64, String)> 
     names
 }
 
-/// Every role.
+/// Returns the OID and name of every role.
 pub(crate) fn role_names(catalog: &Arc<dyn Catalog>) -> Vec<(i64, String)> {
     let roles = catalog.roles().into_iter();
     roles
@@ -107,7 +107,7 @@ pub(crate) fn format_type(oid: i64, modifier: i32) -> String {
 /// What `format_type` shows for an OID that no type has.
 pub(super) const UNKNOWN_TYPE: &str = "???";
 
-/// A type with the size that its modifier tells, as `DataType::type_modifier` packs it.
+/// Applies a type modifier (a length or precision) to a type. The modifier is encoded as by `DataType::type_modifier`.
 pub fn sized(data_type: DataType, modifier: i32) -> DataType {
     match data_type {
         DataType::Numeric(_) if modifier > 4 => {

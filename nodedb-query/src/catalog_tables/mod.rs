@@ -63,7 +63,7 @@ pub use search::{find_relation, is_system_relation};
 pub(crate) use sequence::sequence_table;
 pub(crate) use stored::DefinitionBinder;
 
-/// What a table's rows are made from.
+/// The catalog version, session and binder from which the rows of the system catalog tables are built.
 #[derive(Clone)]
 pub(crate) struct Snapshot {
     pub catalog: Arc<dyn Catalog>,
@@ -235,7 +235,8 @@ impl Bound {
     }
 }
 
-/// A table of the system catalog, if there is one of that name. Fails with 0A000 for one that only PostgreSQL has.
+/// Returns the system catalog table with this name, if there is one. Fails with 0A000 if it exists in PostgreSQL but not
+/// here.
 pub(crate) fn table(
     schema: &str,
     name: &str,

@@ -38,7 +38,8 @@ static OF_EXTENSION: LazyLock<Vec<Layout>> = LazyLock::new(|| {
         .collect()
 });
 
-/// A view of `pg_stat_statements`, if that is installed. It is in the extension's schema, and always in sight.
+/// Returns the layout of a `pg_stat_statements` view, if that extension is installed. The view is in the extension's
+/// schema, and is found under any search path.
 pub(super) fn extension_view(
     schema: &str,
     name: &str,

@@ -32,7 +32,7 @@ struct Names {
     shown: HashMap<i64, String>,
     /// Every spelling by which one is found.
     accepted: HashMap<String, i64>,
-    /// Those that need their schema.
+    /// The OIDs of the objects whose names must be qualified with a schema.
     hidden: HashSet<i64>,
 }
 

@@ -48,7 +48,7 @@ fn index_pairs(
 }
 
 impl Listed {
-    /// The index of a partitioned table that this one is a part of.
+    /// Returns the index on the parent partitioned table that this partition's index belongs to.
     pub fn parent(&self, catalog: &Arc<dyn Catalog>) -> Option<Listed> {
         let pairs = index_pairs(catalog, &catalog.parent(&self.table)?, &self.table);
         pairs
@@ -57,7 +57,7 @@ impl Listed {
             .map(|(parent, _)| parent)
     }
 
-    /// Whether each partition of its table has it.
+    /// Whether every partition of the indexed table has a matching index.
     pub fn is_complete(&self, catalog: &Arc<dyn Catalog>) -> bool {
         catalog.partitions(&self.table).iter().all(|table| {
             index_pairs(catalog, &self.table, table)
@@ -128,7 +128,7 @@ fn key_parts(table: &Collection, show: Show<'_>) -> Vec<String> {
         .collect()
 }
 
-/// What follows `PARTITION BY`.
+/// Returns a table's partition key as the SQL text that follows `PARTITION BY`.
 pub(super) fn key_definition(table: &Collection, show: Show<'_>) -> Option<String> {
     let strategy = table.properties.partitioning.as_ref()?.strategy;
     Some(format!(

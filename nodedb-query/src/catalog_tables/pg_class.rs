@@ -455,7 +455,7 @@ fn rules(snapshot: &Snapshot) -> Vec<Row> {
     all_views(snapshot).into_iter().map(row).collect()
 }
 
-/// The system's tables, or its views.
+/// Returns the names of the system views if `is_view` is true, or else of the system tables.
 pub(super) fn of_system(is_view: bool) -> impl Iterator<Item = &'static RelationName> {
     LAYOUTS
         .iter()

@@ -71,7 +71,7 @@ fn databases(snapshot: &Snapshot) -> Vec<Row> {
 }).collect()
 }
 
-/// `name=value` of each.
+/// Returns stored settings as an array of `name=value` strings, or NULL if there are none.
 pub(super) fn configuration(settings: Option<&StoredSettings>) -> Value {
     list_or_null(
         settings
@@ -255,7 +255,7 @@ fn streams(snapshot: &Snapshot) -> Vec<Values> {
         .collect()
 }
 
-/// Those by code point, and the locales that columns use.
+/// Returns the rows of `pg_collation`: the collations that sort by code point, and the locales that columns use.
 fn collations(snapshot: &Snapshot) -> Vec<Values> {
     let tables = snapshot.catalog.collections();
     let columns = tables.iter().flat_map(|table| &table.columns);

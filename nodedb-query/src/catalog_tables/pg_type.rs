@@ -24,7 +24,7 @@ pub(super) const POLYMORPHIC: [(i64, &str); 4] = [
     (2283, "anyelement"),
 ];
 
-/// What the rows of all types say.
+/// The attributes that every type has in its `pg_type` row.
 pub(super) struct Type {
     pub oid: i64,
     pub name: String,
@@ -35,7 +35,7 @@ pub(super) struct Type {
     collation: i64,
     element: i64,
     array: i64,
-    /// How the names of its input and output functions begin.
+    /// The name prefix of the type's input and output functions.
     pub functions: String,
 }
 
@@ -74,7 +74,7 @@ impl Type {
     }
 }
 
-/// `typalign`.
+/// Returns `pg_type.typalign` for a type of this length.
 pub(super) fn alignment(length: i16) -> &'static str {
     match length {
         1 | 64 => "c",
@@ -84,7 +84,7 @@ pub(super) fn alignment(length: i16) -> &'static str {
     }
 }
 
-/// PostgreSQL's storage class of a type: plain where its values have one length.
+/// Returns `pg_type.typstorage` for a type. Fixed-length types are plain (`p`).
 pub(super) fn storage(of: DataType, length: i16) -> &'static str {
     match of {
         _ if length > 0 => "p",
@@ -138,7 +138,7 @@ fn function_prefix(name: &str, category: &str) -> String {
     }
 }
 
-/// The built-in types, each followed by that of its arrays.
+/// Returns the built-in types, each followed by its array type.
 pub(super) fn built_in_types() -> Vec<Type> {
     let new = |oid: i64, name: &str, length, category, stored_as, array: Option<u32>| Type {
         oid,

@@ -88,7 +88,7 @@ pub(super) struct Relations {
     oids: HashMap<RelationName, i64>,
 }
 
-/// The catalog that a statement with such functions was bound against.
+/// Resolves names and OIDs for catalog functions, using the catalog snapshot that their statement was bound against.
 pub(crate) struct Lookup {
     pub(super) snapshot: Snapshot,
     pub(super) computed: Arc<Computed>,

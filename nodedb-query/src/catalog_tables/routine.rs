@@ -57,7 +57,7 @@ pub(crate) fn routine_oid(routine: &Routine) -> i64 {
 /// A routine as `regproc` and `regprocedure` name it.
 pub(crate) struct RoutineName {
     pub routine: Arc<Routine>,
-    /// Whether a call without a schema finds it.
+    /// Whether an unqualified call finds the routine.
     pub is_visible: bool,
     /// Whether its schema has no other of that name.
     is_unique: bool,
@@ -102,7 +102,7 @@ impl RoutineName {
         self.spelled(!is_clear, has_types)
     }
 
-    /// The spellings by which it is found.
+    /// Returns the spellings that resolve to this routine. With `has_types`, they include the argument types.
     pub(crate) fn accepted(&self, has_types: bool) -> Vec<String> {
         let schemas = [true, false].into_iter();
         let schemas = schemas.filter(|has_schema| *has_schema || self.is_visible);

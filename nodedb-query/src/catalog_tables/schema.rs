@@ -45,7 +45,7 @@ impl Snapshot {
         row! { domain_catalog: self.database(), domain_schema: name.schema(), domain_name: &**name }
     }
 
-    /// The columns that name the type of a column, or the base type of its domain.
+    /// Returns the `udt_*` fields of `information_schema` for a column. They name its type, or the base type of its domain.
     pub(super) fn type_identity(&self, column: &Column) -> Row {
         let (schema, name) = type_name(column);
         row! { udt_catalog: self.database(), udt_schema: schema, udt_name: name }

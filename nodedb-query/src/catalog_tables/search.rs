@@ -21,7 +21,7 @@ const PROVIDED: [&str; 6] = [
     "pg_stat_ssl",
 ];
 
-/// Whether a schema of the system has a relation of this name. Those that only PostgreSQL has count too.
+/// Whether a system schema has a relation with this name. Relations that exist only in PostgreSQL also count.
 pub fn is_system_relation(schema: &str, name: &str) -> bool {
     let has_layout = || !matches!(Layout::find(schema, name), Ok(None));
     match schema {
@@ -36,7 +36,8 @@ pub fn is_system_relation(schema: &str, name: &str) -> bool {
     }
 }
 
-/// The relation that a name means; a name that none has if there is none. `exists` is asked about the users' relations.
+/// Resolves a relation name along a search path. If nothing matches, returns a name that no relation has. `exists` tells
+/// whether a user relation exists.
 pub fn find_relation(
     path: &SearchPath,
     schema: Option<&str>,

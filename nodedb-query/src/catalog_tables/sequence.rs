@@ -120,7 +120,7 @@ fn find(catalog: &Arc<dyn Catalog>, name: &RelationName) -> Option<SequenceState
     all.find(|state| state.definition.name == *name)
 }
 
-/// The sequence of that name, if there is one, as clients read it.
+/// Returns a sequence as a one-row table that clients can select from, or `None` if there is no such sequence.
 pub(crate) fn sequence_table(
     name: &RelationName,
     catalog: &Arc<dyn Catalog>,

@@ -21,7 +21,8 @@ use sqlparser::tokenizer::Location;
 use super::{ObjectLiteral, Snapshot};
 use crate::context::BindContext;
 
-/// What only the binder can tell about a stored definition. The binder reads the catalog's tables, so it passes itself in.
+/// The binder operations that the catalog tables need for stored definitions. It is a trait because the binder itself
+/// depends on the catalog tables.
 pub(crate) trait DefinitionBinder: Send + Sync {
     /// Whether a built-in function has this name.
     fn is_built_in(&self, name: &str) -> bool;
@@ -40,7 +41,8 @@ pub(crate) trait DefinitionBinder: Send + Sync {
     /// The routines that a view calls.
     fn called_routines(&self, view: &View, context: &BindContext<'_>) -> Vec<CollectionId>;
 
-    /// The full-text indexes that a view searches, and as `None` the primary keys by which it groups other columns.
+    /// Returns the indexes that a view depends on: the full-text indexes that it searches, and the primary keys that let it
+    /// select ungrouped columns. A primary key has the index id `None`.
     fn needed_indexes(
         &self,
         view: &View,
@@ -69,7 +71,7 @@ pub(super) enum Kind {
     Relation,
 }
 
-/// An object of the user's that a definition names.
+/// A reference from a stored definition to a user-defined object.
 pub(super) struct Mention {
     pub kind: Kind,
     pub name: RelationName,
@@ -77,7 +79,7 @@ pub(super) struct Mention {
     unqualified_at: Option<Location>,
 }
 
-/// An expression without the parentheses around all of it.
+/// Removes the outer parentheses from the text of an expression.
 pub(super) fn bare(text: &str) -> String {
     let Some(Ok(mut tree)) = text.starts_with('(').then(|| parse::expression(text)) else {
         return text.to_owned();
@@ -218,7 +220,7 @@ impl Snapshot {
         })
     }
 
-    /// A stored expression as this session would write it.
+    /// Returns the text of a stored expression for display, adding the schemas that this session's search path requires.
     pub(super) fn expression(&self, text: &str) -> String {
         let Some(Ok(tree)) = (!self.sees_public()).then(|| parse::expression(text)) else {
             return text.to_owned();
@@ -254,14 +256,16 @@ impl Snapshot {
         edits.text(&tree)
     }
 
-    /// The stored query of a view or a property graph as this session would write it.
+    /// Returns the stored query of a view or property graph for display, adding the schemas that this session's search path
+    /// requires.
     pub(super) fn view_text(&self, view: &View) -> String {
         let qualify = || self.binder.qualified_view(view, &self.context());
         let qualified = (!self.sees_public()).then(qualify).and_then(Result::ok);
         qualified.unwrap_or_else(|| view.query.to_string())
     }
 
-    /// The stored condition of a policy as this session would write it.
+    /// Returns the stored condition of a row policy for display, adding the schemas that this session's search path
+    /// requires.
     pub(super) fn policy_text(&self, table: &Arc<Collection>, condition: &Condition) -> String {
         let qualify = || {
             self.binder
@@ -283,7 +287,8 @@ impl Snapshot {
         Some(found.name.schema().to_owned())
     }
 
-    /// A relation's name, with its schema unless the name alone means it.
+    /// Returns a relation's name for display. It is qualified with the schema unless the bare name resolves to the same
+    /// relation.
     pub(super) fn shown_name(&self, name: &RelationName) -> String {
         let exists = |other: &RelationName| self.catalog.has_relation(other);
         let meant = super::find_relation(&self.session.path, None, name, exists);

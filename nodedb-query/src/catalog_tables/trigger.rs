@@ -54,7 +54,7 @@ pub(super) fn all(catalog: &Arc<dyn Catalog>) -> Vec<(Arc<Collection>, Arc<Trigg
     tables.flat_map(of_table).collect()
 }
 
-/// The OID of the trigger of a partitioned table of which a partition's trigger is the copy.
+/// For a trigger that a partition has copied from its parent table, returns the OID of the parent's trigger.
 pub(super) fn original(
     catalog: &Arc<dyn Catalog>,
     table: &Collection,

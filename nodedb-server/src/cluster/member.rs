@@ -94,7 +94,7 @@ impl Host for Server {
     }
 }
 
-/// A running member.
+/// A running node of a cluster.
 pub(crate) struct Member {
     pub id: u64,
     pub address: String,
@@ -106,7 +106,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Starts Raft, and returns when the planes follow. A new node waits for its snapshot before that.
+    /// Starts Raft, and returns once the node's planes run as a follower. A new node first waits for its snapshot.
     pub fn start(setup: Setup, lock: File, sockets: Sockets, peers: PeerSocket) -> Result<Member> {
         let (config, addresses) = (&setup.config, sockets.addresses);
         let settings = ClusterConfig {

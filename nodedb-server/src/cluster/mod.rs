@@ -23,7 +23,8 @@ pub use nodedb_cluster::admin::{
 pub use ffi::terminate;
 pub(crate) use member::Member;
 
-/// Makes a stopped node the only one of a new cluster, after its own has lost the majority. Gives the new join token.
+/// Makes a stopped node the only member of a new cluster, after its old cluster has lost its majority. Returns the new join
+/// token.
 pub fn recover(data_dir: &Path) -> Result<String> {
     node_id(data_dir)?;
     let _lock = data_dir::lock(data_dir)?;
@@ -59,7 +60,7 @@ pub(crate) struct PeerSocket {
     address: String,
 }
 
-/// Binds the port for the other nodes. A node that is no member yet joins.
+/// Binds the port on which the other nodes connect. Joins the cluster if this node is not a member yet.
 pub(crate) fn bind_and_join(config: &Config) -> Result<PeerSocket> {
     let (settings, dir) = (&config.cluster, &config.data_dir);
     let bind = |port| sockets::bind(config, port, "--cluster-port");

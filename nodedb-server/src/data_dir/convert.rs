@@ -11,7 +11,7 @@ use nodedb_types::{Result, SqlState};
 
 use super::{DataDir, FORMAT, with_io, write_manifest};
 
-/// Converts a data directory, unless it has this format.
+/// Converts a data directory to the current format, unless it already has that format.
 pub(crate) fn convert(dir: &mut DataDir) -> Result<()> {
     let from = dir.manifest.format;
     if from == FORMAT {

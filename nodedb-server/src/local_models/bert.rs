@@ -141,8 +141,8 @@ impl Bert {
         self.config.hidden_size
     }
 
-    /// A row of [`Bert::width`] elements for each token. There is at least one text, and each has from one to
-    /// `max_position_embeddings` ids below `vocab_size`.
+    /// Encodes tokenized texts, and returns one row of [`Bert::width`] elements per token. There must be at least one text.
+    /// Each must have 1 to `max_position_embeddings` token ids, all below `vocab_size`.
     pub fn encode(&self, texts: &[Vec<usize>]) -> Vec<f32> {
         let (width, epsilon) = (self.width(), self.config.layer_norm_eps);
         let (mut states, mut positions) = (Vec::new(), Vec::new());

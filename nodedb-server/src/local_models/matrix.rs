@@ -1,6 +1,6 @@
 //! The product of matrices, by the SIMD kernels of `matrixmultiply`.
 
-/// Elements, and the distances between the rows and between the columns.
+/// A strided view of a matrix: its elements, its row stride and its column stride.
 pub type Matrix<'a> = (&'a [f32], usize, usize);
 
 /// Adds the product of `a` (m × k) and `b` (k × n) to `c` (m × n), whose rows are `stride` apart. Panics if one is too small.

@@ -44,7 +44,7 @@ pub struct SentenceModel {
 /// Attention takes memory in the square of the tokens.
 const TOKENS_MAX: usize = 4096;
 
-/// The most bytes of one of a model's files.
+/// Returns the maximum allowed size of the given model file, in bytes.
 pub fn file_bytes_max(file: &str) -> usize {
     if file == WEIGHTS { 2 << 30 } else { 64 << 20 }
 }
@@ -65,7 +65,7 @@ fn read_json<T: DeserializeOwned>(folder: &Path, file: &str) -> Result<T> {
 }
 
 impl SentenceModel {
-    /// Fails with 0A000 for another kind of model.
+    /// Loads a sentence-transformers model from a folder. Fails with 0A000 for an unsupported kind of model.
     pub fn read(folder: &Path) -> Result<SentenceModel> {
         let modules: Vec<Module> = read_json(folder, MODULES)?;
         let normalizes = match Vec::from_iter(

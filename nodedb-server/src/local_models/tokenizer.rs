@@ -34,7 +34,7 @@ pub struct Tokenizer {
 }
 
 impl Tokenizer {
-    /// `tokens`: the number of ids that the encoder knows.
+    /// Creates a tokenizer from the contents of `tokenizer.json`. `tokens` is the size of the encoder's vocabulary.
     pub fn new(file: &Json, tokens: usize) -> Result<Tokenizer> {
         let (normalizer, model) = (&file["normalizer"], &file["model"]);
         let is_plain = normalizer["type"] == "BertNormalizer"
@@ -90,7 +90,8 @@ impl Tokenizer {
         })
     }
 
-    /// The ids of a text between `[CLS]` and `[SEP]`. With these two, there are at most `length`, which is 2 or more.
+    /// Returns the token ids of a text, enclosed in `[CLS]` and `[SEP]`. The result has at most `length` ids including
+    /// these two, so `length` must be at least 2.
     pub fn encode(&self, text: &str, length: usize) -> Vec<usize> {
         let (mut ids, mut special) = (vec![self.first], self.special.find_iter(text));
         for part in self.special.split(text) {

@@ -78,7 +78,7 @@ fn column(item: SelectItem) -> Expr {
     }
 }
 
-/// The `GRAPH_TABLE` whose argument an expression is.
+/// Decodes the `GraphTable` from the argument of a `GRAPH_TABLE` call. Returns `None` for any other expression.
 pub fn graph_table(argument: &Expr) -> Option<GraphTable> {
     let [tag, graph, system_time, paths, condition, columns] = items(argument)? else {
         return None;

@@ -13,15 +13,15 @@ use crate::extension::Tag;
 use crate::grammar::{Grammar, ParseResult, is_any};
 use crate::name::fold;
 
-/// Which versions of its rows a statement means.
+/// A temporal clause on a table reference: `FOR SYSTEM_TIME`, `FOR PORTION OF` or `DELETE HISTORY`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Temporal {
     AsOf(Expr),
-    /// Those of the first moment that are not there at the second. Only `diff` makes it.
+    /// The row versions that are valid at the first point in time but not at the second. Only `diff` produces this variant.
     AsOfExcept(Expr, Expr),
-    /// With the second moment.
+    /// `FOR SYSTEM_TIME BETWEEN a AND b`. The range includes its end.
     Between(Expr, Expr),
-    /// Without it.
+    /// `FOR SYSTEM_TIME FROM a TO b`. The range excludes its end.
     FromTo(Expr, Expr),
     All,
     /// `DELETE HISTORY`, with the moment of `BEFORE SYSTEM_TIME`.
@@ -85,13 +85,14 @@ impl Temporal {
         )
     }
 
-    /// As the field of a table in sqlparser's tree.
+    /// Encodes the clause as the `version` field of a table in sqlparser's tree.
     pub fn version(self) -> TableVersion {
         TableVersion::ForSystemTimeAsOf(self.carrier())
     }
 }
 
-/// What follows `FOR SYSTEM_TIME`, if the parser is at the tag of the rewrite.
+/// Parses the clause after `FOR SYSTEM_TIME`. Returns `None` unless the next token is the tag that the token rewrite
+/// inserts there.
 pub(crate) fn system_time(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     if !Tag::Temporal.is_token(parser.ahead(0)) {
         return None;
@@ -118,7 +119,8 @@ pub(crate) fn system_time(parser: &mut Parser) -> Option<Result<Expr, ParserErro
     Some(temporal.map(Temporal::carrier))
 }
 
-/// A time or a commit. As in MariaDB, `TIMESTAMP` or `TRANSACTION` may say which.
+/// Parses a point in time: a timestamp or a commit timestamp. As in MariaDB, it may be prefixed with `TIMESTAMP` or
+/// `TRANSACTION`.
 pub(crate) fn moment(parser: &mut Parser) -> Result<Expr, ParserError> {
     let is_typed_literal = matches!(parser.ahead(1), Token::SingleQuotedString(_))
         || is_any(parser.ahead(1), "with without (");

@@ -20,7 +20,7 @@ fn object_name(parts: &[String]) -> ObjectName {
 }
 
 impl Reader<'_> {
-    /// The whole body.
+    /// Parses the whole body of a PL/pgSQL routine.
     pub fn routine(&mut self) -> ParseResult<()> {
         self.declare_given();
         while self.eat_any("#") {
@@ -216,7 +216,7 @@ impl Reader<'_> {
         })
     }
 
-    /// The string after `SQLSTATE`.
+    /// Parses and validates the error code string after `SQLSTATE`.
     pub fn sqlstate(&mut self) -> ParseResult<String> {
         let code = self.string()?;
         if !is_sqlstate(&code) {

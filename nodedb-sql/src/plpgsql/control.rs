@@ -17,7 +17,7 @@ fn whole(slot: usize) -> Target {
 }
 
 impl Reader<'_> {
-    /// What follows `IF`.
+    /// Parses the rest of an `IF` statement, after the keyword.
     pub fn if_statement(&mut self) -> ParseResult<()> {
         let (statement, mut exits) = (self.statement, Vec::new());
         loop {
@@ -47,7 +47,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// What follows `CASE`.
+    /// Parses the rest of a `CASE` statement, after the keyword.
     pub fn case_statement(&mut self) -> ParseResult<()> {
         let (statement, scope, mut exits) = (self.statement, self.scope, Vec::new());
         let mut operand = None;
@@ -203,7 +203,7 @@ impl Reader<'_> {
         Ok((iteration, targets))
     }
 
-    /// What follows `EXIT` or `CONTINUE`.
+    /// Parses the rest of an `EXIT` or `CONTINUE` statement, after the keyword.
     pub fn exit_statement(&mut self, is_exit: bool) -> ParseResult<()> {
         let label = (!self.sees_any("; when"))
             .then(|| self.folded_name())

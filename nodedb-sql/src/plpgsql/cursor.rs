@@ -21,7 +21,7 @@ impl Reader<'_> {
         Ok(slot)
     }
 
-    /// What follows `OPEN`.
+    /// Parses the rest of an `OPEN` statement, after the keyword.
     pub fn open(&mut self) -> ParseResult<Action> {
         let cursor = self.cursor_variable()?;
         if let Some(bound) = self.body.variables[cursor].cursor.clone() {
@@ -116,7 +116,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// What follows `FETCH` or `MOVE`.
+    /// Parses the rest of a `FETCH` or `MOVE` statement, after the keyword.
     pub fn fetch(&mut self, moves: bool) -> ParseResult<Action> {
         let direction = self.direction()?;
         self.body.scrolls |= !matches!(direction, Direction::Fixed(Forward(_)));
@@ -185,7 +185,7 @@ impl Reader<'_> {
         }
     }
 
-    /// What follows `CLOSE`.
+    /// Parses the rest of a `CLOSE` statement, after the keyword.
     pub fn close(&mut self) -> ParseResult<Action> {
         self.cursor_variable().map(Action::Close)
     }

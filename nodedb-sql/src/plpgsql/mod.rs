@@ -24,7 +24,7 @@ use crate::parse::Parsed;
 pub use conditions::{is_sqlstate, sqlstates_of};
 use reader::Reader;
 
-/// The name of a `DO` block in the context of failures.
+/// The routine name that error contexts show for a `DO` block.
 pub const ANONYMOUS: &str = "inline_code_block";
 
 /// The variables of a trigger function. They have the first slots, in this order.
@@ -34,13 +34,14 @@ pub const TRIGGER_VARIABLES: [&str; 12] = [
     "tg_table_schema", "tg_nargs", "tg_argv",
 ];
 
-/// What the parser must know of the routine that a body belongs to.
+/// The name, parameters and result kind of a routine, which the parser needs to parse its body.
 pub struct Signature<'a> {
     pub name: &'a str,
     /// The names of all parameters, which may be empty. They have the first slots.
     pub parameters: Vec<&'a str>,
     pub has_outputs: bool,
-    /// The result is polymorphic, so `$0` is a variable of its type. It has the slot after the parameters.
+    /// Whether the result is polymorphic, so that `$0` is a variable of the result type. `$0` has the slot after the
+    /// parameters.
     pub has_result_variable: bool,
     pub returns: Returns,
 }
@@ -56,7 +57,7 @@ pub enum Returns {
 }
 
 impl Signature<'_> {
-    /// That of a `DO` block.
+    /// Returns the signature of a `DO` block.
     pub fn anonymous() -> Signature<'static> {
         Signature {
             name: ANONYMOUS,
@@ -73,7 +74,7 @@ pub type Slot = usize;
 /// The position of an expression or a statement in [`Body::sql`].
 pub type SqlId = usize;
 
-/// A parsed body.
+/// The parsed body of a PL/pgSQL routine.
 #[derive(Default)]
 pub struct Body {
     pub variables: Vec<Declaration>,
@@ -82,7 +83,7 @@ pub struct Body {
     names: Vec<Name>,
     /// The slot of `FOUND`.
     pub found: Slot,
-    /// The word behind `#variable_conflict`.
+    /// The value of the `#variable_conflict` option, if the body sets it.
     pub variable_conflict: Option<&'static str>,
     pub print_strict_params: Option<bool>,
     /// Some `FETCH` or `MOVE` may go backward.
@@ -120,13 +121,13 @@ pub enum Type {
 pub struct BoundCursor {
     pub parameters: Vec<Slot>,
     pub query: SqlId,
-    /// Whether `SCROLL` or `NO SCROLL` is written.
+    /// `Some(true)` for `SCROLL`, `Some(false)` for `NO SCROLL`, and `None` if neither is written.
     pub scrolls: Option<bool>,
 }
 
 /// A name of a variable.
 pub struct Name {
-    /// Of its block or loop.
+    /// The label of the block or loop that declares the name.
     pub label: Option<Arc<str>>,
     pub name: Arc<str>,
     pub slot: Slot,
@@ -134,9 +135,10 @@ pub struct Name {
     outer: Option<usize>,
 }
 
-/// A statement of SQL. An expression is a `SELECT` of it.
+/// A SQL statement embedded in a PL/pgSQL body. An expression is stored as a `SELECT` of that expression.
 pub struct Embedded {
-    /// A statement that is valid and not supported fails only when it is reached.
+    /// The parsed statement. For valid but unsupported SQL this is an error, which is raised only when execution reaches
+    /// it.
     pub parsed: Result<Arc<Parsed>>,
     /// The innermost name in scope.
     scope: Option<usize>,
@@ -144,7 +146,7 @@ pub struct Embedded {
 
 pub struct Step {
     pub line: u32,
-    /// The kind of statement, as the context of a failure names it.
+    /// The kind of statement, as it is shown in an error context.
     pub what: &'static str,
     pub action: Action,
 }
@@ -156,7 +158,7 @@ pub enum Action {
     /// Gives a variable its default, or NULL.
     Initialize(Slot, Option<SqlId>),
     Assign(Target, SqlId),
-    /// Ends the loops and blocks above this height of the stack, and goes on at a step.
+    /// Exits the loops and blocks above the given stack height, and jumps to a step.
     Jump {
         height: usize,
         to: usize,
@@ -166,29 +168,29 @@ pub enum Action {
         to: usize,
     },
     CaseNotFound,
-    /// Pushes a loop.
+    /// Starts a loop by pushing its state onto the run-time stack.
     Loop(Box<Iteration>),
     /// Assigns the next item of the innermost loop, or goes on at `end`.
     Next {
         targets: Vec<Target>,
         end: usize,
     },
-    /// Pushes a block with handlers.
+    /// Enters a block with exception handlers by pushing it onto the run-time stack.
     Try(Box<Handlers>),
     Run {
         statement: Rows,
         into: Option<IntoClause>,
     },
     Perform(SqlId),
-    /// `CALL` or `DO`, with the variable that each written argument is, if it is one.
+    /// `CALL` or `DO`. The list has an entry for each argument: its variable, or `None` if the argument is not a variable.
     Call(SqlId, Vec<Option<Target>>),
     Return(Option<Operand>),
     ReturnNext(Option<Operand>),
     ReturnQuery(Rows),
-    /// The end of a function that must return a value.
+    /// Marks the end of a function that must return a value. Reaching it means that no `RETURN` ran.
     MissingReturn,
     Raise(Box<Raise>),
-    /// `RAISE` alone.
+    /// `RAISE` without arguments, which raises the current exception again.
     Reraise,
     Assert(SqlId, Option<SqlId>),
     Diagnostics {
@@ -213,7 +215,7 @@ pub enum Action {
     },
 }
 
-/// A variable, or a part of one, that gets a value.
+/// The target of an assignment: a variable or a part of one.
 #[derive(Clone)]
 pub struct Target {
     pub slot: Slot,
@@ -232,7 +234,7 @@ pub struct IntoClause {
     pub is_strict: bool,
 }
 
-/// What `RETURN` returns.
+/// The operand of a `RETURN` statement.
 #[derive(Clone, Copy)]
 pub enum Operand {
     Variable(Slot),
@@ -254,7 +256,7 @@ pub enum Iteration {
         is_reverse: bool,
     },
     Rows(Rows),
-    /// Over a bound cursor, whose parameters are assigned already.
+    /// A loop over a bound cursor whose parameters are already assigned.
     Cursor(Slot),
     Elements {
         array: SqlId,
@@ -265,20 +267,20 @@ pub enum Iteration {
 #[derive(Default)]
 pub struct Handlers {
     pub list: Vec<Handler>,
-    /// The slots of `SQLSTATE` and `SQLERRM`.
+    /// The slot of the `SQLSTATE` variable. `message` is the slot of `SQLERRM`.
     pub sqlstate: Slot,
     pub message: Slot,
 }
 
 pub struct Handler {
-    /// SQLSTATEs, of which those that end with `000` stand for their class. `None` is `OTHERS`.
+    /// The SQLSTATEs that the handler catches. A code that ends in `000` matches its whole class, and `None` is `OTHERS`.
     pub conditions: Vec<Option<String>>,
     pub start: usize,
 }
 
 #[derive(Default)]
 pub struct Raise {
-    /// `None`: an exception.
+    /// The level of the message. `None` raises an exception.
     pub level: Option<Level>,
     /// The condition as it is written, and its SQLSTATE.
     pub condition: Option<(String, String)>,
@@ -310,7 +312,7 @@ pub enum Diagnostic {
     Field(RaiseOption),
 }
 
-/// Where a cursor goes.
+/// The direction of a cursor's `FETCH` or `MOVE`.
 #[derive(Clone, Copy)]
 pub enum Direction {
     Fixed(crate::statement::cursor::Direction),
@@ -345,7 +347,7 @@ impl Body {
     }
 }
 
-/// Parses a body. Failures are PostgreSQL's; their context names the line.
+/// Parses a PL/pgSQL body. Errors match PostgreSQL's, and their context names the line.
 pub fn parse(source: &str, signature: &Signature<'_>) -> Result<Body> {
     crate::limits::check_length(source)?;
     budget::scope(|| {

@@ -23,7 +23,7 @@ const DOTS: &str = "..";
 pub(super) struct Reader<'a> {
     source: &'a str,
     pub signature: &'a Signature<'a>,
-    /// The last one is the end.
+    /// The tokens of the body. The last one marks the end of the input.
     pub tokens: Vec<TokenWithSpan>,
     /// The byte at which each token starts.
     starts: Vec<usize>,
@@ -35,20 +35,20 @@ pub(super) struct Reader<'a> {
     pub regions: Vec<Region>,
     /// The height of the stack at run time.
     pub height: usize,
-    /// Lists of statements that are open.
+    /// The number of nested statement lists that are currently open.
     pub nesting: usize,
-    /// The line and the kind of the statement that is read.
+    /// The line and the kind of the statement being parsed.
     pub statement: (u32, &'static str),
 }
 
 /// A block or a loop that `EXIT` can leave.
 pub(super) struct Region {
     pub label: Option<Arc<str>>,
-    /// The height of the stack outside of it.
+    /// The height of the run-time stack outside this block or loop.
     pub height: usize,
-    /// For a loop, the step at which `CONTINUE` goes on and the height there.
+    /// For a loop, the step that `CONTINUE` jumps to and the stack height at that step.
     pub next: Option<(usize, usize)>,
-    /// The jumps to its end.
+    /// The positions of the jump steps that target the end of this block or loop.
     pub exits: Vec<usize>,
 }
 
@@ -84,7 +84,7 @@ impl Grammar for Reader<'_> {
     }
 }
 
-/// Whether a token is this word or symbol. `:=` has become `=>` by now.
+/// Whether a token is the given word or symbol. `:=` matches the token `=>`, to which it has already been rewritten.
 pub(super) fn is_token(token: &Token, wanted: &str) -> bool {
     match token {
         Token::SemiColon => wanted == ";",
@@ -174,7 +174,7 @@ impl<'a> Reader<'a> {
         self.tokens[self.at].span.start.line as u32
     }
 
-    /// A 42601 at the next token.
+    /// Builds a syntax error (42601) at the next token.
     pub fn syntax(&self, message: &str) -> Failure {
         let near = parse::near(self.source, &self.tokens[self.at]);
         let message = near.message().replacen("syntax error", message, 1);
@@ -205,7 +205,7 @@ impl<'a> Reader<'a> {
         Ok(lowered(&self.name()?))
     }
 
-    /// Skips tokens up to one of `ends` outside of parentheses, which comes next then.
+    /// Skips tokens until one of `ends` comes next outside parentheses. Returns the range of the skipped tokens.
     pub fn until(&mut self, ends: &str) -> ParseResult<Range<usize>> {
         let (from, mut depth) = (self.at, 0usize);
         while depth > 0 || !self.sees_any(ends) {
@@ -229,7 +229,7 @@ impl<'a> Reader<'a> {
         Ok(from..self.at)
     }
 
-    /// Reads some tokens, which end before the next one, with a rule of SQL's grammar.
+    /// Parses `tokens`, which the reader has already consumed, with a rule of the SQL grammar.
     pub fn read<T>(
         &self,
         tokens: Vec<TokenWithSpan>,
@@ -255,7 +255,7 @@ impl<'a> Reader<'a> {
         self.select(&[], range, &[])
     }
 
-    /// The `SELECT` of some tokens of the body, with other tokens before and after them.
+    /// Embeds a `SELECT` built from the tokens `before`, the body's tokens in `range`, and the tokens `after`.
     pub fn select(
         &mut self,
         before: &[Token],
@@ -284,7 +284,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A statement that consists of these parts of the body.
+    /// Embeds the SQL statement formed by concatenating two token ranges of the body.
     pub fn statement_of(
         &mut self,
         first: Range<usize>,
@@ -388,7 +388,7 @@ impl<'a> Reader<'a> {
         Ok(parts)
     }
 
-    /// The variable that a name begins with, and the fields behind it.
+    /// Resolves a dotted name to a variable and the fields that follow it.
     pub fn find(&self, parts: &[String]) -> Option<Target> {
         let names = || self.body.names_from(self.scope);
         let is_record = |name: &Name| {
@@ -423,14 +423,14 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The same for one that gets a value. Fails with 22005 for a constant.
+    /// Parses a variable or field as the target of an assignment. Fails with 22005 if the variable is a constant.
     pub fn target(&mut self) -> ParseResult<Target> {
         let target = self.variable()?;
         self.body.variables[target.slot].check_assignable()?;
         Ok(target)
     }
 
-    /// The variable or field that the tokens up to one of `ends` are, if they are nothing else.
+    /// Parses a variable or field if it is directly followed by one of `ends`. Otherwise returns `None`.
     pub fn only_variable(&mut self, ends: &str) -> Option<Target> {
         let from = self.at;
         let is_name = matches!(self.ahead(0), Token::Word(_) | Token::Placeholder(_))

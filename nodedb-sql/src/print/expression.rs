@@ -26,7 +26,8 @@ impl Print for Expr {
     }
 }
 
-/// `name.*` as an expression, so that a caller who looks at all expressions also finds it in calls and select lists.
+/// Builds the expression `name.*`. This lets a caller that visits all expressions also find wildcards in calls and select
+/// lists.
 pub(super) fn starred(name: &ast::ObjectName) -> Expr {
     Expr::QualifiedWildcard(name.clone(), AttachedToken::empty())
 }

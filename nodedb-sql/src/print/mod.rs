@@ -19,12 +19,13 @@ use sqlparser::tokenizer::Location;
 
 use crate::name::ident;
 
-/// The text of a tree, for people and for keys of caches.
+/// Prints a syntax tree as SQL text, for display and for cache keys.
 pub fn text(tree: &(impl Print + ?Sized)) -> String {
     Edits::default().text(tree)
 }
 
-/// The text of a tree. `replace` sees the name of each type that is no keyword, and may return another.
+/// Prints a syntax tree as SQL text. `replace` is called for each type name that is not a keyword, and may return a
+/// replacement.
 pub fn with_type_names(
     tree: &impl Print,
     replace: &mut dyn FnMut(&ObjectName) -> Option<ObjectName>,
@@ -39,21 +40,22 @@ pub fn with_type_names(
     printer.text
 }
 
-/// What is printed in place of parts of a tree, by the position at which they were parsed. This is how a definition gets
-/// its resolved names.
+/// Replacements that the printer applies to a syntax tree, keyed by source position. They give a stored definition its
+/// resolved names.
 #[derive(Debug, Default)]
 pub struct Edits {
-    /// For an identifier, the parts of a name. With no parts, it is left out of its qualified name.
+    /// Replacement name parts for identifiers. An empty list removes the identifier from its qualified name.
     pub names: BTreeMap<Location, Vec<Ident>>,
-    /// For an expression that is an identifier or a literal, another expression.
+    /// Replacement expressions for identifiers and literals.
     pub operands: BTreeMap<Location, Expr>,
-    /// For a `*`, the items that it stands for.
+    /// The select list items that replace each `*`.
     pub stars: BTreeMap<Location, Vec<ast::SelectItem>>,
-    /// For an item of a select list that has no alias, its alias.
+    /// The aliases to add to select list items that have none.
     pub labels: BTreeMap<Location, Ident>,
-    /// For a table in `FROM`, by the last part of its name, another alias or none.
+    /// Replacement aliases for tables in `FROM`, keyed by the position of the last part of the table's name. `None` removes
+    /// the alias.
     pub aliases: BTreeMap<Location, Option<ast::TableAlias>>,
-    /// For a `NATURAL` join, by its right side, the common columns.
+    /// The common columns of each `NATURAL` join, keyed by the position of the join's right side.
     pub joins: BTreeMap<Location, Vec<Ident>>,
 }
 
@@ -63,7 +65,8 @@ impl Edits {
         self.text_with(tree, &mut |_| None)
     }
 
-    /// The same; `replace` sees each expression, and may return one to print in its place.
+    /// Prints a syntax tree with these edits. `replace` is called for each expression, and may return another one to print
+    /// instead.
     pub fn text_with(
         &self,
         tree: &(impl Print + ?Sized),
@@ -80,7 +83,7 @@ impl Edits {
     }
 }
 
-/// The text so far.
+/// Accumulates the SQL text of a syntax tree while it is printed.
 pub struct Printer<'a> {
     text: String,
     edits: &'a Edits,
@@ -135,10 +138,10 @@ impl Printer<'_> {
     }
 }
 
-/// A part of a statement.
+/// A part of a statement that can be printed as SQL.
 ///
-/// A `str` is keywords and punctuation. A tuple is its parts in a row, a slice is its items with commas between them,
-/// and `None` is nothing.
+/// A `str` prints as keywords and punctuation. A tuple prints its parts in sequence, a slice prints its items separated by
+/// commas, and `None` prints nothing.
 pub trait Print {
     fn print(&self, out: &mut Printer<'_>);
 }
@@ -146,26 +149,26 @@ pub trait Print {
 /// A string literal.
 pub(crate) struct Literal<'a>(pub &'a str);
 
-/// A name that is folded already.
+/// Prints an already case-folded name as an identifier.
 pub(crate) struct Name<'a>(pub &'a str);
 
-/// A number, or a node that holds only keywords, in its own formatting.
+/// Prints a number, or a node that consists only of keywords, with the value's own formatting.
 pub(crate) struct Words<T>(pub T);
 
 /// Items with a blank before each.
 pub(crate) struct Spaced<'a, T>(pub &'a [T]);
 
-/// `words`, if `is_said`.
+/// Returns `words` if `is_said` is true, and otherwise an empty string.
 pub(crate) fn when(is_said: bool, words: &str) -> &str {
     if is_said { words } else { "" }
 }
 
-/// `words` and a clause, if there is one.
+/// Prints `words` followed by the clause, or nothing if the clause is `None`.
 pub(crate) fn clause<'a, T>(words: &'a str, clause: &'a Option<T>) -> Option<(&'a str, &'a T)> {
     clause.as_ref().map(|clause| (words, clause))
 }
 
-/// Items between `before` and `after`, if there are any.
+/// Prints `items` between `before` and `after`, or nothing if there are no items.
 pub(crate) fn items<'a, T>(
     before: &'a str,
     items: &'a [T],

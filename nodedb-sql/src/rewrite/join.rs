@@ -6,7 +6,7 @@ use super::{Tokens, phrase};
 use crate::extension::Tag;
 use crate::grammar::is_any;
 
-/// `JOIN … USING (a, b) AS x`, and `ORDER BY a USING <`.
+/// Rewrites the tokens of `JOIN … USING (a, b) AS x` and `ORDER BY a USING <` into forms that sqlparser accepts.
 pub(super) fn using(tokens: &mut Tokens) {
     let span = tokens.span(0);
     if let order @ (Token::Lt | Token::Gt) = tokens.ahead(1) {
@@ -31,7 +31,7 @@ pub(super) fn using(tokens: &mut Tokens) {
     }
 }
 
-/// `a JOIN b JOIN c ON x ON y` is `a JOIN (b JOIN c ON x) ON y`.
+/// Rewrites `a JOIN b JOIN c ON x ON y` to `a JOIN (b JOIN c ON x) ON y`.
 pub(super) fn nested(tokens: &mut Tokens) {
     if !needs_condition(|skipped| tokens.behind(skipped)) {
         return;

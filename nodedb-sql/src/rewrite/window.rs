@@ -6,7 +6,7 @@ use super::{Tokens, phrase};
 use crate::extension::Exclusion;
 use crate::grammar::is_any;
 
-/// `LATEST ON time PARTITION BY a, b` is a `QUALIFY` that keeps the last row of each partition.
+/// Rewrites `LATEST ON time PARTITION BY a, b` to a `QUALIFY` clause that keeps the last row of each partition.
 pub(super) fn latest(tokens: &mut Tokens) {
     if !tokens.sees(1, "on") {
         return;
@@ -31,7 +31,7 @@ pub(super) fn latest(tokens: &mut Tokens) {
     tokens.insert(0, clause.concat());
 }
 
-/// `EXCLUDE` at the end of a frame moves into the window's base name.
+/// Encodes the `EXCLUDE` clause of a window frame in the window's base name, because sqlparser has no field for it.
 pub(super) fn exclusion(tokens: &mut Tokens) {
     let length = |exclusion: &Exclusion| exclusion.words().split(' ').count();
     let is_next = |e: &Exclusion| tokens.sees(0, e.words()) && tokens.sees(length(e), ")");

@@ -7,7 +7,7 @@ use super::Statement;
 use crate::grammar::{Grammar, ParseResult};
 use crate::print::{Literal, Print, Printer, clause, when};
 
-/// A statement about access tokens. Without a role it means the session's own.
+/// A statement about access tokens. If it names no role, it applies to the session's role.
 #[derive(Debug, Clone, PartialEq)]
 pub enum TokenStatement {
     /// `CREATE TOKEN name [FOR role] VALID FOR 'interval'`.

@@ -22,7 +22,7 @@ pub struct AlterTable {
     pub kind: RelationKind,
     pub name: ObjectName,
     pub if_exists: bool,
-    /// `ONLY`: the partitions of the table are not meant.
+    /// `ONLY`: the statement does not apply to the table's partitions.
     pub is_only: bool,
     pub operations: Vec<Operation>,
 }
@@ -91,9 +91,9 @@ pub enum Operation {
     Owner(Ident),
     SetLogged(bool),
     ReplicaIdentity(ReplicaIdentity),
-    /// `None`: `SET WITHOUT CLUSTER`.
+    /// `CLUSTER ON index`, or `SET WITHOUT CLUSTER` if `None`.
     ClusterOn(Option<Ident>),
-    /// Names what every table has already: no OIDs, the default tablespace or the default access method.
+    /// A no-op that asks for what every table already has: no OIDs, the default tablespace or the default access method.
     Keep,
     RowSecurity(RowSecurity),
     Triggers(super::trigger::Switch),
@@ -133,7 +133,7 @@ pub enum ColumnChange {
         if_exists: bool,
     },
     AddIdentity(Identity, sequence::Options),
-    /// `SET GENERATED`, and `SET` or `RESTART` of its sequence.
+    /// Changes an identity column: `SET GENERATED`, and `SET` or `RESTART` options for its sequence.
     AlterIdentity(Option<Identity>, sequence::Options),
     DropIdentity {
         if_exists: bool,

@@ -14,7 +14,7 @@ use super::schema::SchemaStatement;
 use super::table::{self, ColumnDefinition, Constraint, ConstraintKind, CreateTable};
 use crate::grammar::{Grammar, ParseResult, invalid};
 
-/// The engine's name, and the options that have the shape.
+/// The name of the `array` storage engine.
 pub const ENGINE: &str = "array";
 pub const BOUNDS: &str = "bounds";
 pub const TILE_EXTENTS: &str = "tile_extents";

@@ -9,7 +9,7 @@ use crate::grammar::{Grammar, ParseResult, invalid, unsupported};
 use crate::name::lowered;
 use crate::print::{Literal, Print, Printer};
 
-/// The language is PL/pgSQL. The body is parsed when it runs.
+/// A `DO` statement: an anonymous PL/pgSQL block. Its body is parsed when it runs.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Do {
     pub body: String,

@@ -26,7 +26,8 @@ use crate::print::{self, Print};
 use crate::statement::{self, Statement};
 use crate::tokens::tokenize;
 
-/// The text of a tree as its key in the plan cache. A comment has the tree's hash, for nodes that the printer omits.
+/// Returns the plan cache key of a syntax tree: its SQL text, followed by a comment with the tree's hash. The hash covers
+/// nodes that the printer omits.
 pub fn cache_key(tree: &(impl Print + Hash)) -> String {
     let mut hasher = DefaultHasher::new();
     tree.hash(&mut hasher);
@@ -56,7 +57,8 @@ enum Item {
 }
 
 impl Sql {
-    /// See [`sql!`]. Panics if the template is no SQL, or if it has not one `{}` for each part.
+    /// Substitutes `parts` for the `{}` placeholders of a template; see [`sql!`]. Panics if the template is not SQL, or if
+    /// the numbers of placeholders and parts differ.
     pub fn fill(template: &'static str, parts: &[&Sql]) -> Sql {
         let texts: Vec<&str> = template.split("{}").collect();
         assert_eq!(texts.len(), parts.len() + 1, "parts of {template}");
@@ -74,12 +76,13 @@ impl Sql {
         Sql::token(Token::make_word(name, Some('"')))
     }
 
-    /// The same with quotes only if it needs them, as a rename writes it into a stored definition.
+    /// Creates an unqualified name that is quoted only if necessary. A rename writes names into stored definitions in this
+    /// form.
     pub fn stored_name(name: &str) -> Sql {
         Sql::token(Token::make_word(name, crate::name::ident(name).quote_style))
     }
 
-    /// A relation with its schema. A session refuses to bind it to a view, see [`Parsed::tables`].
+    /// Creates a schema-qualified table name. A session refuses to bind it to a view; see [`Parsed::tables`].
     pub fn relation(name: &RelationName) -> Sql {
         let mut relation = sql!("{}.{}", Sql::name(name.schema()), Sql::name(name));
         relation.0.push(Item::Relation(name.clone()));
@@ -179,7 +182,8 @@ impl Sql {
         self.0.extend(part.0);
     }
 
-    /// The statement. [`Parsed::text`] is its printed tree, which is also its key in the plan cache.
+    /// Parses the parts as a statement. [`Parsed::text`] is the printed tree, which is also the statement's key in the plan
+    /// cache.
     pub fn statement(&self) -> Result<Parsed> {
         let (syntax, statement) = self.read(statement::statement)?;
         let text = match &statement {

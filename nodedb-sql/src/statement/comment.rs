@@ -10,7 +10,7 @@ use super::schema::SchemaStatement;
 use crate::grammar::{Grammar, ParseResult, unsupported};
 use crate::print::{Literal, Print, Printer};
 
-/// What a comment is about.
+/// The object that a `COMMENT ON` statement describes.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Subject {
     Table(ObjectName),
@@ -23,7 +23,7 @@ pub enum Subject {
     Type(ObjectName),
     Domain(ObjectName),
     Extension(Ident),
-    /// The column's name is the last part.
+    /// A column. The last part of the name is the column's own name.
     Column(ObjectName),
     Trigger {
         name: Ident,

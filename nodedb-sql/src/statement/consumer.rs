@@ -18,12 +18,12 @@ pub enum ConsumerStatement {
         with_secrets: bool,
     },
     ShowDeadLetters(Target),
-    /// `None`: for all consumers.
+    /// `WAIT FOR CONSUMER name`, or `WAIT FOR CONSUMERS` (all of them) if `None`.
     Wait(Option<Target>),
     Alter {
         target: Target,
         action: Action,
-        /// The dead letters that it concerns. Empty: all.
+        /// The ids of the dead letters that the action applies to. Empty means all.
         letters: Vec<u32>,
     },
 }
@@ -31,7 +31,7 @@ pub enum ConsumerStatement {
 /// A consumer, as `SHOW CONSUMERS` names it.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Target {
-    /// With its kind, if several consumers may have the name.
+    /// A consumer's name, optionally with its kind to tell apart consumers that share the name.
     Name(ObjectName, Option<&'static str>),
     Id(u32),
 }

@@ -17,7 +17,7 @@ use crate::sql;
 pub struct CopyFrom {
     pub relation: ast::ObjectName,
     pub columns: Vec<ast::Ident>,
-    /// Names in lower case.
+    /// The `COPY` options, with their names in lower case.
     pub options: Vec<(String, CopyValue)>,
 }
 
@@ -29,15 +29,15 @@ pub enum CopyValue {
     Columns(Vec<ast::Ident>),
 }
 
-/// `COPY relation [(columns)] TO { STDOUT | 'file' } [options]`, and the same of a query.
+/// `COPY relation [(columns)] TO { STDOUT | 'file' } [options]`, or the form with a query instead of a relation.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CopyTo {
-    /// What is sent if it is a whole table.
+    /// The table to copy, or `None` if the statement copies the result of a query.
     pub table: Option<ast::ObjectName>,
     pub query: ast::Statement,
-    /// The file of the server that it goes to; `None` for the client.
+    /// The server-side file to write to. `None` sends the rows to the client.
     pub file: Option<String>,
-    /// Names in lower case.
+    /// The `COPY` options, with their names in lower case.
     pub options: Vec<(String, CopyValue)>,
 }
 

@@ -8,12 +8,12 @@ use super::Statement;
 use crate::grammar::{Grammar, ParseResult, invalid, unsupported};
 use crate::print::{Print, Printer, Words, items, when};
 
-/// Where a cursor goes from where it is. A count of `None` stands for all rows.
+/// The direction and row count of a `FETCH` or `MOVE`. A count of `None` means all rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
     Forward(Option<u64>),
     Backward(Option<u64>),
-    /// To this row, from the end if it is negative.
+    /// Moves to the row with this number. A negative number counts from the end.
     Absolute(i64),
     Relative(i64),
 }
@@ -23,7 +23,7 @@ pub enum CursorStatement {
     Declare {
         name: Ident,
         scrolls: bool,
-        /// It outlives its transaction.
+        /// `WITH HOLD`: the cursor outlives its transaction.
         is_held: bool,
         query: Box<ast::Statement>,
     },
@@ -33,7 +33,7 @@ pub enum CursorStatement {
         /// `MOVE`: no rows are given.
         moves: bool,
     },
-    /// `None`: all of them.
+    /// `CLOSE name`, or `CLOSE ALL` if `name` is `None`.
     Close { name: Option<Ident> },
 }
 
@@ -150,7 +150,7 @@ fn direction(parser: &mut Parser) -> ParseResult<Direction> {
     Ok(found)
 }
 
-/// A statement that a client gives a name.
+/// A `PREPARE`, `EXECUTE` or `DEALLOCATE` statement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PreparedStatement {
     Prepare {
@@ -162,7 +162,7 @@ pub enum PreparedStatement {
         name: Ident,
         arguments: Vec<ast::Expr>,
     },
-    /// `None`: all of them.
+    /// `DEALLOCATE name`, or `DEALLOCATE ALL` if `name` is `None`.
     Deallocate { name: Option<Ident> },
 }
 

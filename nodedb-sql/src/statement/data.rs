@@ -136,7 +136,8 @@ fn target(parser: &mut Parser, ends: &str) -> ParseResult<TableFactor> {
     target_with(parser, ends, temporal::portion)
 }
 
-/// The same with the clause that `versions` reads after the name.
+/// Parses the target table of a write and its alias. `versions` parses the temporal clause after the name. `ends` lists the
+/// keywords that can follow and so are not an alias.
 fn target_with(
     parser: &mut Parser,
     ends: &str,

@@ -21,7 +21,8 @@ pub struct DatabaseStatement {
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
-    /// `CONNECTION LIMIT` is the option `connection_limit`. An option with the value `DEFAULT` is left out.
+    /// `CREATE DATABASE` with its options. `CONNECTION LIMIT` becomes the option `connection_limit`, and options set to
+    /// `DEFAULT` are omitted.
     Create(Options),
     Alter(Options),
     Rename(Ident),
@@ -41,7 +42,7 @@ pub enum StoredSetting {
     },
     /// `SET name FROM CURRENT`.
     Current(String),
-    /// `None`: all of them.
+    /// `RESET name`, or `RESET ALL` if `None`.
     Reset(Option<String>),
 }
 
@@ -116,7 +117,7 @@ fn options(parser: &mut Parser) -> ParseResult<Options> {
     Ok(options)
 }
 
-/// `None` if no such clause comes next.
+/// Parses the `SET` or `RESET` clause of a database or role. Returns `None` if neither comes next.
 pub(super) fn stored_setting(parser: &mut Parser) -> ParseResult<Option<StoredSetting>> {
     let is_current =
         parser.sees("set") && (2..8).any(|at| crate::grammar::is(parser.ahead(at), "from"));

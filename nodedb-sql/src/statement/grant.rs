@@ -26,14 +26,14 @@ pub enum GrantStatement {
         roles: Vec<Ident>,
         change: Passing,
     },
-    /// Privileges on objects that will be made.
+    /// `ALTER DEFAULT PRIVILEGES`: privileges on objects that are created in the future.
     Defaults {
-        /// Their creators; none stands for the current role.
+        /// The roles whose future objects are affected (`FOR ROLE`). Empty means the current role.
         by: Vec<Ident>,
-        /// Where; none stands for everywhere.
+        /// The schemas in which the defaults apply (`IN SCHEMA`). Empty means all schemas.
         schemas: Vec<Ident>,
         what: Vec<Wanted>,
-        /// `None` where there are no objects of that kind.
+        /// The kind of object that the defaults apply to. `None` for `ON TYPES`.
         on: Option<ObjectKind>,
         change: Passing,
     },
@@ -52,20 +52,21 @@ pub enum GrantStatement {
     },
 }
 
-/// A privilege, or several, on the whole or on columns.
+/// One item in the privilege list of a `GRANT` or `REVOKE`: a privilege or `ALL`, on the whole object or on some columns.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Wanted {
-    /// `None` is all that there are.
+    /// The privilege, or `None` for `ALL PRIVILEGES`.
     pub privilege: Option<Privilege>,
     pub columns: Vec<Ident>,
 }
 
-/// The roles that get or lose something.
+/// The grantees of a `GRANT` or `REVOKE`, and the statement's options.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Passing {
     pub is_grant: bool,
     pub roles: Vec<Ident>,
-    /// `WITH GRANT OPTION` or `WITH ADMIN OPTION`; of a `REVOKE`, that only this is taken.
+    /// In a `GRANT`, whether it has `WITH GRANT OPTION` or `WITH ADMIN OPTION`. In a `REVOKE`, whether only that option is
+    /// revoked.
     pub option: bool,
     pub cascade: bool,
 }
@@ -88,7 +89,7 @@ pub enum Objects {
 /// The object of `ALTER … OWNER TO`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Owned {
-    /// With the command's tag.
+    /// A relation, with the command tag of the statement.
     Relation(ObjectName, &'static str),
     Schema(Ident),
     Database(Ident),
@@ -300,7 +301,8 @@ pub(super) fn defaults(parser: &mut Parser) -> ParseResult<Statement> {
     .into())
 }
 
-/// What is wanted of an object of this kind as a whole, and of columns. 0LP01 for what such objects do not have.
+/// Splits the requested privileges into those on the whole object and those on columns. Fails with 0LP01 for a privilege
+/// that does not apply to this kind of object.
 pub fn privileges(
     what: &[Wanted],
     kind: ObjectKind,

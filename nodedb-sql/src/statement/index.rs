@@ -41,7 +41,7 @@ pub struct Element {
 }
 
 impl Element {
-    /// One without an operator class or an order.
+    /// Creates an index element without an operator class or a sort order.
     pub fn of(value: Expr) -> Element {
         Element {
             value,
@@ -122,7 +122,7 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     .into())
 }
 
-/// What `REINDEX` builds again.
+/// The target of a `REINDEX` statement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reindex {
     Index(ObjectName),
@@ -170,7 +170,7 @@ fn skip_command_options(parser: &mut Parser) -> ParseResult<()> {
         .map(drop)
 }
 
-/// `CLUSTER table USING index` is `ALTER TABLE … CLUSTER ON`. Without an index there is nothing to do.
+/// Parses `CLUSTER table USING index` as `ALTER TABLE … CLUSTER ON`. Without an index, the statement is a no-op.
 pub(super) fn cluster(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("cluster")?;
     if !parser.eat("verbose") && parser.sees("(") {

@@ -10,7 +10,7 @@ use crate::print::{Literal, Print, Printer, items};
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Maintenance {
-    /// `VACUUM` or `ANALYZE` of these tables; none stands for all.
+    /// `VACUUM` or `ANALYZE` of the listed tables. An empty list means all tables.
     Vacuum {
         is_analyze: bool,
         tables: Vec<ObjectName>,
@@ -23,7 +23,7 @@ pub enum Maintenance {
     CheckCluster,
     Checkpoint,
     Describe(ObjectName),
-    /// Starts the jobs that a restored copy holds.
+    /// `RESUME JOBS`: starts the background jobs that are held after a restore.
     ResumeJobs,
     ShowJobs,
     ShowCollections,
@@ -36,7 +36,7 @@ impl From<Maintenance> for Statement {
     }
 }
 
-/// Options and lists of columns have no effect.
+/// Parses `VACUUM` or `ANALYZE`. Options and column lists are accepted and ignored.
 pub(super) fn vacuum(parser: &mut Parser) -> ParseResult<Statement> {
     let is_analyze = !parser.sees("vacuum");
     parser.skip();

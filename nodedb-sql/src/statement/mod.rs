@@ -52,7 +52,7 @@ pub(crate) use syntax::{QUERY, find, statement};
 /// The options of `EXPLAIN` that have an effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ExplainOptions {
-    /// The statement is run.
+    /// `ANALYZE`: the statement is executed, not only planned.
     pub analyze: bool,
     pub is_json: bool,
 }
@@ -62,12 +62,12 @@ pub struct ExplainOptions {
 pub enum Statement {
     /// A query, `INSERT`, `UPDATE`, `DELETE`, `MERGE`, `CALL` or `EXPLAIN WHY`.
     Sql(Box<ast::Statement>),
-    /// `EXPLAIN` of such a statement.
+    /// `EXPLAIN` of a query or a write.
     Explain {
         options: ExplainOptions,
         statement: Box<ast::Statement>,
     },
-    /// `LIVE` and a query.
+    /// A query prefixed with `LIVE`.
     Live(Box<ast::Statement>),
     ExplainAlter(Box<alter_table::AlterTable>),
     /// `SELECT columns FROM STREAM name [SINCE ts] [LIMIT n]`.
@@ -78,7 +78,7 @@ pub enum Statement {
     CopyTo(Box<copy::CopyTo>),
     /// A change of the catalog that is part of a transaction.
     Schema(Box<schema::SchemaStatement>),
-    /// The same for a function or a procedure.
+    /// A transactional change of the catalog that creates, alters or drops a function or procedure.
     Routine(Box<routine::RoutineStatement>),
     Stream(Box<stream::StreamStatement>),
     Consumer(Box<consumer::ConsumerStatement>),

@@ -7,11 +7,11 @@ use crate::grammar::{Grammar, ParseResult};
 use crate::name::fold;
 use crate::print::{Literal, Name, Print, Printer};
 
-/// The names of channels are folded.
+/// A `LISTEN`, `UNLISTEN` or `NOTIFY` statement. Channel names are case-folded.
 #[derive(Debug, Clone, PartialEq)]
 pub enum NotificationStatement {
     Listen(String),
-    /// `None`: all channels.
+    /// `UNLISTEN channel`, or `UNLISTEN *` (all channels) if `None`.
     Unlisten(Option<String>),
     Notify {
         channel: String,

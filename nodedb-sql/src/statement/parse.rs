@@ -29,24 +29,24 @@ const PARSER_RECURSION_MAX: usize = 16 * nodedb_types::limits::STATEMENT_DEPTH_M
 /// Characters of a token that an error shows: it may be as long as the statement.
 const TOKEN_CHARS_SHOWN: usize = 100;
 
-/// One statement and where it stood.
+/// One parsed statement, with its text and its position in the input.
 #[derive(Debug, Clone)]
 pub struct Parsed {
     /// The statement's own slice of the text.
     pub text: Arc<str>,
-    /// Characters of the whole text before [`Parsed::text`].
+    /// The number of characters in the whole input before [`Parsed::text`].
     pub offset: u32,
     pub statement: Statement,
-    /// Its row in the table of statements.
+    /// The statement's entry in the table of supported statements.
     pub syntax: &'static Syntax,
-    /// Of the trees of a long text, shared by its statements.
+    /// The memory charge for the syntax trees of a long input. All statements of that input share it.
     pub memory: Option<Arc<TreeMemory>>,
-    /// For a statement that the server has built: the tables that it names. A view may have taken such a name by now, and
-    /// must not be read in place of the table (S3).
+    /// The tables that a server-built statement names. If a view has since taken one of these names, it must not be read in
+    /// place of the table (S3).
     pub tables: Vec<nodedb_types::RelationName>,
 }
 
-/// The memory that trees take, and what releases its accounting when they are dropped.
+/// The memory used by syntax trees, with a guard that releases the charge when it is dropped.
 #[derive(Debug)]
 pub struct TreeMemory {
     pub bytes: usize,
@@ -54,7 +54,7 @@ pub struct TreeMemory {
 }
 
 impl Parsed {
-    /// A query or a write that is the whole of its text.
+    /// Wraps a query or write whose source is all of `text`.
     pub fn new(text: &str, statement: Statement) -> Parsed {
         Parsed {
             text: text.into(),
@@ -82,7 +82,8 @@ impl Parsed {
         }
     }
 
-    /// Whether it matters which transaction it is part of: it writes, locks, notifies, or begins or ends one.
+    /// Whether the statement's effect depends on its transaction: it writes, locks, notifies, or begins or ends a
+    /// transaction.
     pub fn acts(&self) -> bool {
         let locks = matches!(&self.statement, Statement::Sql(statement)
             if matches!(&**statement, ast::Statement::Query(query) if !query.locks.is_empty()));
@@ -183,7 +184,7 @@ fn statement_length(tokens: &[TokenWithSpan]) -> Option<usize> {
     Some(end + tokens[end..].iter().position(is_end)?)
 }
 
-/// The tokens of a text that is within the limits.
+/// Tokenizes a text, and fails if the tokens exceed the limits on nesting and operator chains.
 pub(crate) fn tokens(text: &str) -> Result<Vec<TokenWithSpan>> {
     budget::spend(text.len());
     if text.contains('\0') {
@@ -199,16 +200,16 @@ pub(crate) fn tokens(text: &str) -> Result<Vec<TokenWithSpan>> {
     Ok(tokens)
 }
 
-/// Where some tokens came from, for errors.
+/// The SQL text that a list of tokens came from, for error messages.
 #[derive(Default)]
 pub(crate) struct Source<'a> {
     pub text: &'a str,
-    /// The token after them, such as a semicolon.
+    /// The token that follows the tokens being parsed, such as a semicolon.
     pub end: Option<TokenWithSpan>,
 }
 
 impl Source<'_> {
-    /// Reads all tokens with one rule of the grammar. `trees` fill the holes among them.
+    /// Parses all of `tokens` with one grammar rule. `trees` are the expressions that placeholder tokens stand for.
     pub(crate) fn read<T>(
         &self,
         tokens: Vec<TokenWithSpan>,
@@ -313,8 +314,8 @@ fn check_numbers(text: &str, tokens: &[TokenWithSpan]) -> Result<()> {
     ))
 }
 
-/// A statement as others may see it: what stands behind the word `password` is left out where the statement may
-/// be about a role, and so are the URL and the secret of a webhook, the options of a model, and the connection of a subscription.
+/// Redacts a statement's text so that others may see it. Removes the text after `password` in a statement that may concern
+/// a role, a webhook's URL and secret, a model's options, and a subscription's connection string.
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let find = |from: usize, word: &str| {
         let mut places = text.as_bytes()[from..].windows(word.len());
@@ -377,7 +378,7 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// What follows the first `word` of a statement that is outside of parentheses.
+/// Returns the text after the first occurrence of `word` outside parentheses.
 pub fn behind<'a>(text: &'a str, word: &str) -> Result<&'a str> {
     let tokens = budget::scope(|| Ok(tokenize(text).unwrap_or_default()))?;
     let (mut starts, mut depth) = (LineStarts::new(text), 0);
@@ -395,8 +396,8 @@ pub fn behind<'a>(text: &'a str, word: &str) -> Result<&'a str> {
     Err(Failure::new(SqlState::SyntaxError, message))
 }
 
-/// The string literals of a text that are written with a type of one word, each as the type in lower case and the
-/// string. It finds `'a'::t`, `CAST('a' AS t)` and `t 'a'`, and takes any word before a string for such a type.
+/// Finds the string literals in a text that have a one-word type, and returns pairs of the lower-case type name and the
+/// string. It recognizes `'a'::t`, `CAST('a' AS t)` and `t 'a'`. Any word before a string is taken for a type.
 pub fn typed_literals(text: &str) -> Vec<(String, String)> {
     let tokens = budget::scope(|| Ok(tokenize(text).unwrap_or_default())).unwrap_or_default();
     let tokens = Vec::from_iter(tokens.iter().map(|token| &token.token));
@@ -431,7 +432,7 @@ pub fn expression(text: &str) -> Result<ast::Expr> {
     part(text, |parser| parser.expr())
 }
 
-/// Names with commas between them, as the value of an option has them.
+/// Parses a comma-separated list of names, such as the value of an option.
 pub fn names(text: &str) -> Result<Vec<ast::Ident>> {
     part(text, |parser| parser.list(Grammar::name))
 }

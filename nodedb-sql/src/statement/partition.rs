@@ -17,7 +17,7 @@ pub struct PartitionBy {
 #[derive(Debug, Clone, PartialEq)]
 pub struct PartitionOf {
     pub parent: ObjectName,
-    /// Defaults and constraints that it adds to the columns of the partitioned table.
+    /// The defaults and constraints that the partition adds to the columns of its parent table.
     pub columns: Vec<(Ident, Vec<ColumnClause>)>,
     pub bound: Bound<Expr>,
 }
@@ -117,7 +117,7 @@ impl Print for PartitionBy {
 }
 
 impl PartitionOf {
-    /// `constraints`: those of the new table.
+    /// Prints the `PARTITION OF` clause. `constraints` are the table constraints of the new partition.
     pub(super) fn put(&self, constraints: &[table::Constraint], out: &mut Printer<'_>) {
         let columns: Vec<_> = self
             .columns

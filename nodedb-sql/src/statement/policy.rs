@@ -30,7 +30,7 @@ pub enum Action {
     },
 }
 
-/// The clauses that a statement has. What it omits stays as it is.
+/// The optional clauses of `CREATE POLICY` or `ALTER POLICY`. An omitted clause leaves that part of the policy unchanged.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct PolicyClauses {
     pub roles: Option<Vec<Ident>>,

@@ -38,28 +38,28 @@ pub struct CreateGraph {
 pub struct ElementTable {
     pub table: ObjectName,
     pub alias: Option<Ident>,
-    /// Empty for the primary key.
+    /// The element table's key columns. Empty means its primary key.
     pub key: Vec<Ident>,
     /// The source and the destination of an edge table.
     pub ends: Option<[End; 2]>,
-    /// At least one.
+    /// The element table's labels. There is at least one.
     pub labels: Vec<Label>,
 }
 
-/// `SOURCE` or `DESTINATION`.
+/// The `SOURCE` or `DESTINATION` clause of an edge table.
 #[derive(Debug, Clone, PartialEq)]
 pub struct End {
-    /// Empty if a foreign key gives the columns.
+    /// The edge table's columns that reference the vertex. Empty if a foreign key supplies them.
     pub key: Vec<Ident>,
     /// The alias of a vertex table.
     pub vertex: Ident,
-    /// Empty for the vertex table's key.
+    /// The referenced columns of the vertex table. Empty means the vertex table's key.
     pub references: Vec<Ident>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Label {
-    /// `None` for the default label, which is the alias of the element table.
+    /// The label's name. `None` for the default label, which is the alias of the element table.
     pub name: Option<Ident>,
     pub properties: Properties,
 }
@@ -67,7 +67,7 @@ pub struct Label {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Properties {
     AllExcept(Vec<Ident>),
-    /// Empty for `NO PROPERTIES`.
+    /// An explicit list of properties. It is empty for `NO PROPERTIES`.
     Listed(Vec<Property>),
 }
 

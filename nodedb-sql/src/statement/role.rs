@@ -29,7 +29,7 @@ pub enum RoleStatement {
         name: Ident,
         to: Ident,
     },
-    /// `database`: `IN DATABASE`.
+    /// `ALTER ROLE … SET` or `RESET`. `database` is the name in `IN DATABASE`, if any.
     Set {
         name: Ident,
         database: Option<Ident>,
@@ -41,16 +41,16 @@ pub enum RoleStatement {
     },
 }
 
-/// The attributes that a statement gives. What it omits stays as it is.
+/// The role attributes in a `CREATE ROLE` or `ALTER ROLE` statement. Omitted attributes stay unchanged.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Options {
     pub rights: Vec<(Right, bool)>,
-    /// `None` is no limit.
+    /// The `CONNECTION LIMIT`, if one is given. `Some(None)` means no limit.
     pub connections_max: Option<Option<u32>>,
-    /// `None` takes it away.
+    /// The new password, if one is given. `Some(None)` removes the password.
     pub password: Option<Option<Secret>>,
     pub valid_until: Option<String>,
-    /// Roles that a new one belongs to.
+    /// The roles that a new role becomes a member of.
     pub in_roles: Vec<Ident>,
 }
 

@@ -31,7 +31,7 @@ pub enum RoutineKind {
 }
 
 impl RoutineKind {
-    /// As messages name it.
+    /// Returns `function` or `procedure`, for use in messages.
     pub fn name(self) -> &'static str {
         match self {
             RoutineKind::Function => "function",
@@ -50,10 +50,10 @@ const KINDS: [(&str, Option<RoutineKind>); 3] = [
 /// An existing routine, as a statement names it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Signature {
-    /// `None` after the word `ROUTINE`.
+    /// Whether the statement says `FUNCTION` or `PROCEDURE`. `None` if it says `ROUTINE`.
     pub kind: Option<RoutineKind>,
     pub name: ObjectName,
-    /// `None` without parentheses: the name must then be unique.
+    /// The parameter list. `None` if it is omitted, in which case the routine's name must be unique.
     pub parameters: Option<Vec<ParameterDefinition>>,
 }
 
@@ -71,7 +71,7 @@ pub struct CreateRoutine {
     pub parameters: Vec<ParameterDefinition>,
     pub returns: Option<Returns>,
     pub options: Vec<RoutineOption>,
-    /// A body that is part of the statement. One in a string is [`RoutineOption::As`].
+    /// The routine's unquoted body. A body in a string literal is [`RoutineOption::As`] instead.
     pub body: Option<Body>,
 }
 
@@ -129,7 +129,7 @@ pub enum Returns {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Body {
     Return(Box<Expr>),
-    /// Queries and writes. A `RETURN` among them is a `SELECT`.
+    /// A `BEGIN ATOMIC` body of queries and writes. A `RETURN` in it is stored as a `SELECT`.
     Atomic(Vec<ast::Statement>),
 }
 

@@ -15,7 +15,7 @@ pub enum Recurrence {
         expression: String,
         zone: Option<String>,
     },
-    /// An interval.
+    /// A schedule that repeats at this interval.
     Every(String),
 }
 

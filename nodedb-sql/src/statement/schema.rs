@@ -45,7 +45,7 @@ pub enum SchemaStatement {
         name: Ident,
         owner: Option<Ident>,
         if_not_exists: bool,
-        /// The statements that create its contents.
+        /// The nested statements of `CREATE SCHEMA`, which create the objects in the schema.
         elements: Vec<SchemaStatement>,
     },
     RenameSchema {
@@ -57,7 +57,7 @@ pub enum SchemaStatement {
     CreateExtension(CreateExtension),
     Drop(DropStatement),
     Truncate {
-        /// Each with whether it is named with `ONLY`.
+        /// The tables, each with a flag that is true if it is named with `ONLY`.
         tables: Vec<(ObjectName, bool)>,
         restart: bool,
         cascade: bool,
@@ -228,7 +228,7 @@ pub(super) fn truncate(parser: &mut Parser) -> ParseResult<Statement> {
     .into())
 }
 
-/// A list of tables, each with `ONLY` if it has that.
+/// Prints a list of tables, with `ONLY` before each table whose flag is set.
 pub(super) fn printed_tables(tables: &[(ObjectName, bool)]) -> Vec<impl Print> {
     tables
         .iter()

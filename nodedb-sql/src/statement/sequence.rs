@@ -16,7 +16,7 @@ use super::schema::SchemaStatement;
 use crate::grammar::{Grammar, ParseResult};
 use crate::print::{Print, Printer, Spaced, Words, clause, when};
 
-/// A statement about one sequence; `DROP SEQUENCE` is like any other DROP.
+/// A `CREATE SEQUENCE` or `ALTER SEQUENCE` statement. `DROP SEQUENCE` is parsed with the other `DROP` statements.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SequenceStatement {
     pub name: ObjectName,
@@ -35,20 +35,20 @@ pub enum Action {
     },
 }
 
-/// An option as it is written. Numbers are read when it is applied.
+/// A sequence option as it is written. Its numbers are kept as text until the option is applied.
 #[derive(Debug, Clone, PartialEq)]
 pub enum SequenceOption {
     As(ast::DataType),
     Increment(String),
-    /// `None`: the type's own bound.
+    /// `MINVALUE n`. `None` is `NO MINVALUE`, which selects the default bound.
     Min(Option<String>),
     Max(Option<String>),
     Start(String),
-    /// `None`: with the start value.
+    /// `RESTART [WITH n]`. `None` restarts at the start value.
     Restart(Option<String>),
     Cache(String),
     Cycle(bool),
-    /// `None`: by no column.
+    /// `OWNED BY column`, or `OWNED BY NONE` if `None`.
     OwnedBy(Option<ObjectName>),
     /// `SEQUENCE NAME`, of an identity column.
     Name(ObjectName),
@@ -96,7 +96,7 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     .into())
 }
 
-/// Reads options up to the first word that is none.
+/// Parses sequence options until the next word is not an option.
 pub(super) fn options(parser: &mut Parser) -> ParseResult<Options> {
     let mut options = Vec::new();
     while let Some(option) = option(parser)? {
@@ -188,7 +188,7 @@ fn bounds(data_type: DataType) -> (i64, i64) {
 }
 
 impl Options {
-    /// `SEQUENCE NAME`.
+    /// Returns the name in the `SEQUENCE NAME` option, if it is given.
     pub fn name(&self) -> Option<&ObjectName> {
         self.0.iter().find_map(|option| match option {
             SequenceOption::Name(name) => Some(name),
@@ -196,7 +196,7 @@ impl Options {
         })
     }
 
-    /// `OWNED BY`.
+    /// Returns the column in the `OWNED BY` option, if it is given. `Some(None)` is `OWNED BY NONE`.
     pub fn owned_by(&self) -> Option<Option<&ObjectName>> {
         self.0.iter().find_map(|option| match option {
             SequenceOption::OwnedBy(column) => Some(column.as_ref()),
@@ -220,8 +220,8 @@ impl Options {
         Ok(())
     }
 
-    /// Applies them to a sequence; gives the value that it restarts with, if it does. `position`: where
-    /// it stands, `None` for a new one. `column`: the type of the identity column that it is for.
+    /// Applies the options to a sequence, and returns the restart value if the sequence restarts. `position` is its current
+    /// position, or `None` for a new sequence. `column` is the type of its identity column, if it has one.
     pub fn define(
         &self,
         sequence: &mut Sequence,

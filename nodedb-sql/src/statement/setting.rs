@@ -14,17 +14,19 @@ use sqlparser::tokenizer::Token;
 /// A query of only `set_config` calls, optionally after `current_setting` calls.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SetConfig {
-    /// As it is written.
+    /// The original query.
     pub query: Box<ast::Query>,
-    /// What the columns are called, one for each call.
+    /// The names of the result columns, one for each call.
     pub names: Vec<String>,
     /// The number of `current_setting` calls.
     pub reads: usize,
-    /// A query for the `current_setting` calls, then for text, text and bool of each `set_config` call.
+    /// A query that evaluates the `current_setting` calls, and then the three arguments of each `set_config` call as
+    /// `text`, `text` and `boolean`.
     pub arguments: ast::Statement,
 }
 
-/// Reads a query as that; `None` where it says more.
+/// Recognizes a query that consists only of `set_config` calls, optionally after `current_setting` calls. Returns `None`
+/// for any other statement.
 pub(crate) fn set_config(statement: &ast::Statement) -> Option<SetConfig> {
     let ast::Statement::Query(query) = statement else {
         return None;
@@ -113,7 +115,7 @@ fn call<'a>(item: &'a SelectItem, of: &str) -> Option<Call<'a>> {
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum SettingStatement {
-    /// `value` is `None` for `DEFAULT`. The items of a list are joined by commas.
+    /// `SET name = value`. `value` is `None` for `DEFAULT`, and the items of a list are joined by commas.
     Set {
         name: String,
         value: Option<String>,
@@ -124,7 +126,7 @@ pub enum SettingStatement {
         interval: String,
         is_local: bool,
     },
-    /// `None`: all settings.
+    /// `RESET name`, or `RESET ALL` if `None`.
     Reset(Option<String>),
     Show(Option<String>),
     Discard(Discard),

@@ -14,7 +14,7 @@ use crate::print::{Print, Printer, clause, items, when};
 /// A read of a change stream as it is written.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StreamRead {
-    /// As they are asked for; `None`: all.
+    /// The selected columns, in the order requested. `None` means all columns.
     pub columns: Option<Vec<ast::Ident>>,
     pub name: ast::Ident,
     pub since: Option<ast::Expr>,
@@ -65,7 +65,7 @@ pub(super) fn read(parser: &mut Parser) -> ParseResult<Statement> {
 #[derive(Debug, Clone, PartialEq)]
 pub struct StreamTable {
     pub name: ast::ObjectName,
-    /// Empty for all.
+    /// The table columns that the stream includes. Empty means all columns.
     pub columns: Vec<ast::Ident>,
     pub filter: Option<ast::Expr>,
 }

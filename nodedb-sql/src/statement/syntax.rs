@@ -11,10 +11,10 @@ use super::{
 use crate::grammar::{Grammar, ParseResult, is, is_any, unsupported};
 use Class::{Data, Inspection, Prepared, Schema, Session, Superuser, Transaction};
 
-/// What a statement does, as far as sessions and listeners must know before it runs.
+/// The category of a statement, which sessions and listeners need to know before it runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
-    /// Reads or writes rows. Its tree says which.
+    /// The statement reads or writes rows. Its syntax tree tells which.
     Data,
     /// Changes the catalog, so a read-only transaction refuses it.
     Schema,
@@ -26,20 +26,20 @@ pub enum Class {
     Session,
     /// Changes nothing in the database.
     Inspection,
-    /// The same, and only a superuser may run it.
+    /// Changes nothing in the database, and may only be run by a superuser.
     Superuser,
 }
 
 /// A kind of statement.
 #[derive(Debug)]
 pub struct Syntax {
-    /// The leading words. Those of [`MODIFIERS`] may stand after `create`.
+    /// The statement's leading keywords. Words from [`MODIFIERS`] may also follow `create`.
     pub words: &'static str,
     parse: fn(&mut Parser) -> ParseResult<Statement>,
     /// The command tag, without a count of rows.
     pub tag: &'static str,
     pub class: Class,
-    /// For the reference.
+    /// A short description of the statement, for help and reference texts.
     pub summary: &'static str,
 }
 
@@ -59,7 +59,7 @@ const fn row(
     }
 }
 
-/// The supported statements. The first row whose words match counts, and the frequent ones come first.
+/// The supported statements. The first entry whose keywords match is used, and frequent statements come first.
 #[rustfmt::skip]
 pub const STATEMENTS: &[Syntax] = &[
     row("select", data::any, "SELECT", Data, "Reads rows. `FROM STREAM name` reads a change stream, and `FROM TOPIC name GROUP g` consumes messages."),
@@ -224,10 +224,10 @@ pub const STATEMENTS: &[Syntax] = &[
     row("show", setting::show, "SHOW", Session, "Shows one setting, or all."),
 ];
 
-/// The row of queries.
+/// The entry for queries in the table of supported statements.
 pub(crate) const QUERY: &Syntax = &STATEMENTS[0];
 
-/// The leading words of PostgreSQL's other statements. They get 0A000 (law Q1).
+/// The leading keywords of the PostgreSQL statements that are not supported. They fail with 0A000 (Q1).
 #[rustfmt::skip]
 pub const UNSUPPORTED: &[&str] = &[
     "import foreign schema", "load", "security label",
@@ -246,7 +246,7 @@ pub const UNSUPPORTED_OBJECTS: &[&str] = &[
 /// Words that may stand between `CREATE` and the kind of object.
 const MODIFIERS: &str = "or replace global local temp temporary unlogged unique trusted";
 
-/// The row of the statement that begins at the parser's position.
+/// Looks up the statement at the parser's position in the table of supported statements.
 pub(crate) fn find(parser: &Parser) -> ParseResult<&'static Syntax> {
     let modifiers = match parser.sees("create") {
         true => (1..5)

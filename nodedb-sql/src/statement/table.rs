@@ -31,7 +31,7 @@ pub struct CreateTable {
     pub at_commit: Option<AtCommit>,
     /// `AS query`. There are no columns then.
     pub query: Option<Box<ast::Query>>,
-    /// For the first columns of the query.
+    /// The explicit names for the leading columns of the query in `CREATE TABLE … AS`.
     pub names: Vec<Ident>,
     /// False after `WITH NO DATA`.
     pub with_data: bool,
@@ -49,20 +49,21 @@ pub struct Period {
     pub columns: [Ident; 2],
 }
 
-/// Folded names with their values. A name without a value has `true`.
+/// A list of options as pairs of a case-folded name and a value. An option without a value gets `true`.
 pub type Options = Vec<(String, String)>;
 
 /// `LIKE source INCLUDING …`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Like {
-    /// The number of the statement's own columns before it.
+    /// The number of columns that the statement defines before this `LIKE` clause.
     pub position: usize,
     pub source: ObjectName,
-    /// Words of [`LIKE_OPTIONS`].
+    /// The `INCLUDING` options, as words from [`LIKE_OPTIONS`].
     pub included: Vec<&'static str>,
 }
 
-/// What `LIKE` can include. There is no compression, storage or extended statistics to copy.
+/// The options that `LIKE … INCLUDING` accepts. Compression, storage and extended statistics do not exist here, so nothing
+/// is copied for them.
 pub const LIKE_OPTIONS: [&str; 9] = [
     "comments",
     "compression",
@@ -93,7 +94,7 @@ pub enum ColumnClause {
     Generated(Expr),
     Embed(super::model::Embed),
     Identity(Identity, sequence::Options),
-    /// Its list of columns is this column.
+    /// A column constraint, stored as a table constraint on this one column.
     Constraint(Constraint),
 }
 
@@ -114,14 +115,14 @@ pub struct Attributes {
     /// The last column of a key is a period or a range, and has `WITHOUT OVERLAPS`.
     pub is_without_overlaps: bool,
     pub included: Vec<Ident>,
-    /// The storage parameters of its index.
+    /// The storage parameters of the constraint's index.
     pub options: Options,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Exclude {
     pub method: Option<Ident>,
-    /// Each with its operator.
+    /// The elements of the exclusion constraint, each with its operator.
     pub elements: Vec<(Element, String)>,
     pub condition: Option<Expr>,
 }
@@ -152,7 +153,7 @@ pub enum ConstraintKind {
 pub struct ForeignKey {
     pub columns: Vec<Ident>,
     pub to: ObjectName,
-    /// Empty for the primary key.
+    /// The referenced columns. Empty means the primary key of the referenced table.
     pub to_columns: Vec<Ident>,
     pub on_delete: ReferenceAction,
     pub on_update: ReferenceAction,
@@ -249,7 +250,7 @@ fn only_name(parser: &mut Parser, known: &str, kind: &str) -> ParseResult<()> {
     }
 }
 
-/// `NULLS [NOT] DISTINCT` or nothing; true for the first form.
+/// Parses an optional `NULLS [NOT] DISTINCT`. Returns true for `NULLS NOT DISTINCT`.
 pub(super) fn nulls_are_equal(parser: &mut Parser) -> bool {
     parser.choose(&[("nulls not distinct", true), ("nulls distinct", false)]) == Some(true)
 }
@@ -351,7 +352,7 @@ fn element(parser: &mut Parser, table: &mut CreateTable) -> ParseResult<()> {
     Ok(())
 }
 
-/// What follows `PERIOD FOR`.
+/// Parses the name and the two columns after `PERIOD FOR`.
 pub(super) fn period(parser: &mut Parser) -> ParseResult<Period> {
     if parser.sees("system_time") {
         return Err(implicit_system_time().into());
@@ -415,7 +416,7 @@ pub(super) fn column(parser: &mut Parser) -> ParseResult<ColumnDefinition> {
     })
 }
 
-/// What follows the type of a column.
+/// Parses the clauses after a column's type, such as its default and constraints.
 pub(super) fn clauses(parser: &mut Parser, name: &Ident) -> ParseResult<Vec<ColumnClause>> {
     let mut clauses = Vec::new();
     // Values are compressed by their engine, whatever this says.
@@ -497,7 +498,7 @@ pub(super) fn sees_constraint(parser: &Parser) -> bool {
     starts.iter().any(|words| parser.sees(words))
 }
 
-/// A constraint that names its columns.
+/// Parses a table constraint, which lists its own columns.
 pub(super) fn constraint(parser: &mut Parser) -> ParseResult<Constraint> {
     let name = parser.after("constraint", Grammar::name)?;
     constraint_body(parser, name, None)
@@ -655,7 +656,7 @@ pub(super) fn timing(parser: &mut Parser) -> ParseResult<ReferenceTiming> {
     })
 }
 
-/// The phrase of a value in a table of [`Grammar::choose`].
+/// Returns the phrase that maps to `value` in a table of choices for [`Grammar::choose`].
 pub(super) fn phrase_of<T: PartialEq>(choices: &[(&'static str, T)], value: &T) -> &'static str {
     let found = choices.iter().find(|(_, choice)| choice == value);
     found.map_or("", |(phrase, _)| phrase)
@@ -756,7 +757,7 @@ impl Print for Constraint {
 }
 
 impl Constraint {
-    /// One without optional clauses.
+    /// Creates a constraint without optional clauses.
     pub fn new(name: Option<Ident>, kind: ConstraintKind) -> Constraint {
         let attributes = Attributes::default();
         Constraint {
@@ -837,7 +838,8 @@ impl Constraint {
     }
 }
 
-/// The clause of a timing, with a blank before it.
+/// Returns the `DEFERRABLE` clause for a constraint's timing, with a leading space. It is empty for a constraint that is
+/// not deferrable.
 pub fn timing_words(timing: ReferenceTiming) -> &'static str {
     match timing {
         ReferenceTiming::Always => "",

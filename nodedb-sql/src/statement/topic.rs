@@ -15,7 +15,7 @@ use crate::sql;
 pub struct CreateTopic {
     pub name: ObjectName,
     pub if_not_exists: bool,
-    /// The table of this name becomes the topic. A dump restores messages in this way.
+    /// Whether the existing table of this name is converted into the topic. A dump restores messages in this way.
     pub is_from_table: bool,
     pub options: Options,
 }
@@ -23,7 +23,7 @@ pub struct CreateTopic {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Publish {
     pub topic: ObjectName,
-    /// A query of values, or of keys and values.
+    /// A query that returns the messages to publish: either values, or keys and values.
     pub messages: ast::Statement,
 }
 
@@ -33,7 +33,7 @@ pub enum GroupSource {
     Stream(Ident),
 }
 
-/// Where a consumer group continues.
+/// The position from which a consumer group continues reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
     Beginning,
@@ -147,7 +147,7 @@ pub(super) fn create_group(parser: &mut Parser) -> ParseResult<Statement> {
     Ok(SchemaStatement::Group(GroupStatement { name, action }).into())
 }
 
-/// All kinds of consumers are paused by one statement.
+/// Fails if `PAUSE` or `RESUME` comes next. All kinds of consumers are paused and resumed with `ALTER CONSUMER`.
 pub(super) fn refuse_pause(parser: &Parser) -> ParseResult<()> {
     if !parser.sees("pause") && !parser.sees("resume") {
         return Ok(());

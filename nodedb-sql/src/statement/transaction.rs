@@ -8,22 +8,23 @@ use crate::grammar::{Grammar, ParseResult};
 use crate::print::{Name, Print, Printer, when};
 use sqlparser::ast::ObjectName;
 
-/// How much of others' work a transaction sees while it runs.
+/// The isolation level of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Isolation {
-    /// It behaves like READ COMMITTED, and only keeps its name.
+    /// `READ UNCOMMITTED`. It behaves like `READ COMMITTED`, but keeps its own name.
     ReadUncommitted,
     /// Each statement reads what is committed when it begins.
     #[default]
     ReadCommitted,
-    /// All read what was committed when the first began.
+    /// All statements read the snapshot taken when the transaction's first statement began.
     RepeatableRead,
-    /// The same, and those that commit could have run one after the other.
+    /// All statements read one snapshot, as in `REPEATABLE READ`. In addition, the transactions that commit are equivalent
+    /// to some serial order.
     Serializable,
 }
 
 impl Isolation {
-    /// By its name in SQL, in lower case.
+    /// Returns the isolation level with this lower-case SQL name.
     pub fn named(name: &str) -> Option<Isolation> {
         match name {
             "read uncommitted" => Some(Isolation::ReadUncommitted),
@@ -52,18 +53,19 @@ impl Isolation {
     }
 }
 
-/// What a statement asks of a transaction; `None` leaves it as it is.
+/// The transaction modes that a statement sets. A field that is `None` leaves that mode unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Modes {
     pub isolation: Option<Isolation>,
     pub is_read_only: Option<bool>,
-    /// It is only shown: a read-only transaction never waits for a snapshot, nor fails at one.
+    /// The `DEFERRABLE` mode. It is reported but has no effect, because a read-only transaction never waits for a snapshot
+    /// or fails because of one.
     pub is_deferrable: Option<bool>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Control {
-    /// `BEGIN`, or `START TRANSACTION`, which is its own tag.
+    /// `BEGIN` or `START TRANSACTION`. Each has its own command tag.
     Begin {
         tag: &'static str,
         modes: Modes,
@@ -81,7 +83,7 @@ pub enum Control {
     Set(Modes),
     /// `SET SESSION CHARACTERISTICS AS TRANSACTION`.
     SetSession(Modes),
-    /// `SET CONSTRAINTS`; no names stand for all.
+    /// `SET CONSTRAINTS`. An empty list of names means `ALL`.
     SetConstraints {
         names: Vec<String>,
         are_deferred: bool,
@@ -91,13 +93,13 @@ pub enum Control {
 /// `LOCK TABLE`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Lock {
-    /// Each with whether it is named with `ONLY`.
+    /// The tables to lock, each with a flag that is true if it is named with `ONLY`.
     pub tables: Vec<(ObjectName, bool)>,
     pub mode: LockMode,
     pub nowait: bool,
 }
 
-/// The modes of table locks, from the weakest.
+/// The table lock modes, from weakest to strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LockMode {
     AccessShare,

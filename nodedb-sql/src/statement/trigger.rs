@@ -31,12 +31,12 @@ pub enum Action {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Definition {
     pub or_replace: bool,
-    /// Set for `CREATE CONSTRAINT TRIGGER`.
+    /// The timing of a constraint trigger. `None` unless the statement is `CREATE CONSTRAINT TRIGGER`.
     pub constraint: Option<ReferenceTiming>,
     pub timing: Timing,
-    /// In ascending order.
+    /// The events that fire the trigger, in ascending order.
     pub events: Vec<Event>,
-    /// Those of `UPDATE OF`.
+    /// The columns listed in `UPDATE OF`.
     pub columns: Vec<Ident>,
     pub old_table: Option<Ident>,
     pub new_table: Option<Ident>,
@@ -51,7 +51,8 @@ pub struct Definition {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Switch {
     pub state: State,
-    /// `None` for `ALL` and `USER`. Foreign keys are not triggers here, so both mean the same.
+    /// The trigger's name, or `None` for `ALL` and `USER`. These two are equivalent, because foreign keys are not
+    /// implemented as triggers.
     pub name: Option<Ident>,
 }
 
@@ -62,7 +63,7 @@ const STATES: [(&str, State); 4] = [
     ("ENABLE ALWAYS TRIGGER", State::Always),
 ];
 
-/// Reads an operation of `ALTER TABLE`, if one on triggers comes next.
+/// Parses `ENABLE TRIGGER` or `DISABLE TRIGGER` in `ALTER TABLE`. Returns `None` if another operation comes next.
 pub(super) fn switch(parser: &mut Parser) -> ParseResult<Option<Switch>> {
     let Some(state) = parser.choose(&STATES) else {
         return Ok(None);

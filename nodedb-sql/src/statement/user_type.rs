@@ -55,7 +55,8 @@ pub enum LabelChange {
     Add {
         label: String,
         if_not_exists: bool,
-        /// Whether it comes after its neighbour, and that label.
+        /// The position of the new enum label: `true` for `AFTER` or `false` for `BEFORE`, and the existing label that it
+        /// refers to.
         beside: Option<(bool, String)>,
     },
     Rename(String, String),

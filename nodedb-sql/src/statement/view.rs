@@ -17,9 +17,9 @@ pub struct CreateView {
     pub name: ObjectName,
     pub or_replace: bool,
     pub is_temporary: bool,
-    /// Names for its first columns.
+    /// The explicit names for the view's leading columns.
     pub columns: Vec<Ident>,
-    /// `WITH CHECK OPTION` is one of them.
+    /// The view's options, including `WITH CHECK OPTION`.
     pub options: Options,
     pub query: Box<ast::Query>,
 }
@@ -28,7 +28,7 @@ pub struct CreateView {
 pub struct CreateMaterializedView {
     pub name: ObjectName,
     pub if_not_exists: bool,
-    /// Names for its first columns.
+    /// The explicit names for the materialized view's leading columns.
     pub columns: Vec<Ident>,
     pub options: Options,
     pub query: Box<ast::Query>,

@@ -27,7 +27,7 @@ pub enum Action {
     Owner(Ident),
 }
 
-/// The clauses that say where and how events are sent. `CREATE` has a URL and a secret.
+/// The clauses of a webhook that say where and how events are sent. `CREATE WEBHOOK` always has a URL and a secret.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Delivery {
     pub url: Option<String>,

@@ -33,7 +33,7 @@ pub struct BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// One builder per named column.
+    /// Creates an empty builder for columns with these names and types.
     pub fn new(columns: &[(String, DataType)]) -> BatchBuilder {
         let fields: Vec<Field> = columns
             .iter()
@@ -51,15 +51,16 @@ impl BatchBuilder {
         &self.schema
     }
 
-    /// Appends the open row's cell of column `column`. XX000 when the value is of another type
-    /// than the column, 22003 and 22008 when Arrow's form cannot hold it.
+    /// Appends a value to `column` in the current row. Fails with XX000 if the value is not of the column's type, and with
+    /// 22003 or 22008 if the Arrow type cannot hold it.
     pub fn push(&mut self, column: usize, value: ValueRef<'_>) -> Result<()> {
         self.bytes += self.columns[column].push(value)?;
         Ok(())
     }
 
-    /// [`BatchBuilder::push`] of a column of a stored row, which is of the type `data_type`, as are the
-    /// batch's cells. Its bytes are those that [`RowView::column_bytes`](crate::row::RowView) gives.
+    /// Like [`BatchBuilder::push`], but takes the bytes of a stored column, as
+    /// [`RowView::column_bytes`](crate::row::RowView) returns them. Both the stored column and the batch's column must be
+    /// of `data_type`.
     #[inline(always)]
     pub fn push_stored(
         &mut self,
@@ -82,7 +83,7 @@ impl BatchBuilder {
         self.rows += 1;
     }
 
-    /// Rows closed.
+    /// The number of completed rows.
     pub fn rows(&self) -> usize {
         self.rows
     }
@@ -93,8 +94,8 @@ impl BatchBuilder {
         self.bytes
     }
 
-    /// The batch; the builder is empty afterwards and can be used again. XX000 when a column has
-    /// not one cell per row, XX001 when stored text is not UTF-8.
+    /// Returns the batch and resets the builder for reuse. Fails with XX000 unless each column has one cell per row, and
+    /// with XX001 if stored text is not UTF-8.
     pub fn finish(&mut self) -> Result<RecordBatch> {
         let arrays: Vec<_> = self.columns.iter_mut().map(ColumnBuilder::finish).collect();
         let options = RecordBatchOptions::new().with_row_count(Some(self.rows));

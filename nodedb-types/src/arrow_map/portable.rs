@@ -22,7 +22,7 @@ pub fn portable_type(data_type: DataType) -> DataType {
     }
 }
 
-/// A column as one of its [`portable_type`], in the Arrow layout of that type.
+/// Converts a column to its [`portable_type`], in the Arrow layout of that type.
 pub fn portable(array: &dyn ArrowArray, data_type: DataType) -> Result<ArrayRef> {
     let to = portable_type(data_type);
     let mut builder = BatchBuilder::new(&[(String::new(), to)]);
@@ -34,7 +34,7 @@ pub fn portable(array: &dyn ArrowArray, data_type: DataType) -> Result<ArrayRef>
     Ok(builder.finish()?.column(0).clone())
 }
 
-/// A value of a type as one of its [`portable_type`].
+/// Converts a value of `data_type` to its [`portable_type`].
 pub fn portable_value(value: Value, data_type: DataType) -> Result<Value> {
     match data_type.needs_definition() {
         true => converted(value, portable_type(data_type), json::write_text),

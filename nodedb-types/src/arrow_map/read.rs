@@ -18,9 +18,8 @@ use crate::numeric::Numeric;
 use crate::sqlstate::SqlState;
 use crate::value::{ArrayView, DataType, RecordView, Value};
 
-/// Reads one cell as a value of `data_type`, which is what [`super::data_type_of`] tells of the
-/// array's field. XX000 when the array cannot hold that type, 22003 and 22008 when the cell is
-/// out of its range.
+/// Reads one cell as a value of `data_type`, the type that [`super::data_type_of`] returns for the array's field. Fails
+/// with XX000 if the array cannot hold that type, and with 22003 or 22008 if the cell is out of the type's range.
 pub fn value_at(array: &dyn Array, row: usize, data_type: &DataType) -> Result<Value> {
     if *array.data_type() == Arrow::Null || array.is_null(row) {
         return Ok(Value::Null);

@@ -40,7 +40,7 @@ const OFFSETS: &[(i16, &str)] = &[
     (825, "CHADT"),
 ];
 
-/// The offset that a word in any case stands for, minutes east of UTC.
+/// Returns the offset of a time zone abbreviation, in minutes east of UTC. Case is ignored.
 pub(super) fn minutes(word: &str) -> Option<i16> {
     let is_one_of = |all: &str| all.split(' ').any(|one| one.eq_ignore_ascii_case(word));
     OFFSETS
@@ -87,7 +87,7 @@ const PLACES: &[(&str, &str)] = &[
     ("Pacific/Rarotonga", "CKT"),
 ];
 
-/// The name of the zone that such a word stands for.
+/// Returns the IANA zone name for an abbreviation that stands for a place rather than a fixed offset. Case is ignored.
 pub(super) fn place(word: &str) -> Option<&'static str> {
     let is_one_of = |all: &str| all.split(' ').any(|one| one.eq_ignore_ascii_case(word));
     let found = PLACES.iter().find(|(_, all)| is_one_of(all));

@@ -34,7 +34,7 @@ pub fn civil_from_days(days: i64) -> (i64, u32, u32) {
     (year, month, day)
 }
 
-/// Days of a month of an astronomical year.
+/// Returns the number of days in a month. `year` is astronomical: 0 is 1 BC.
 pub fn days_in_month(year: i64, month: u32) -> u32 {
     let leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
     match month {

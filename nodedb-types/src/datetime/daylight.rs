@@ -63,7 +63,7 @@ impl Day {
 }
 
 impl Rules {
-    /// `text`: what follows the offsets, from the comma on.
+    /// Parses the daylight saving rules of a POSIX time zone. `text` is the part after the offsets, starting at the comma.
     pub(super) fn parse(text: &str) -> Option<Rules> {
         let change = |text: &str| {
             let (day, time) = text.split_once('/').unwrap_or((text, "2"));
@@ -75,7 +75,8 @@ impl Rules {
         Some(Rules([change(start)?, change(end)?]))
     }
 
-    /// `offsets`: seconds east of UTC of standard and of daylight time.
+    /// Whether daylight saving time is in effect at a moment. `offsets` are those of standard and of daylight time, in
+    /// seconds east of UTC.
     pub(super) fn is_daylight(self, unix_seconds: i64, offsets: [i32; 2]) -> bool {
         // Beyond all timestamps, and far from an overflow.
         let unix_seconds = unix_seconds.clamp(-(1 << 50), 1 << 50);

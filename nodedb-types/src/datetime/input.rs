@@ -34,15 +34,15 @@ const WEEKDAYS: [&str; 7] = [
     "friday",
     "saturday",
 ];
-/// Farthest offset from UTC, seconds: just under 16 hours, as PostgreSQL.
+/// The largest offset from UTC, in seconds: just under 16 hours, as in PostgreSQL.
 pub const ZONE_SECONDS_MAX: i64 = 16 * 3600 - 1;
 
-/// Days since 1970-01-01. A time and a zone are allowed and ignored. 22007, 22008.
+/// Parses a date into days since 1970-01-01. A time and a zone are allowed and ignored. Fails with 22007 or 22008.
 pub fn parse_date(text: &str) -> Result<i32> {
     parse_date_as(text, DateOrder::default())
 }
 
-/// [`parse_date`] with another order of fields.
+/// Like [`parse_date`], but reads an ambiguous year, month and day in the given order.
 pub fn parse_date_as(text: &str, order: DateOrder) -> Result<i32> {
     if let Some(micros) = infinite(text) {
         return Ok(super::date_of_timestamp(micros));
@@ -59,12 +59,12 @@ pub fn parse_date_as(text: &str, order: DateOrder) -> Result<i32> {
     Ok(days as i32)
 }
 
-/// Microseconds since 1970-01-01 00:00; a zone is allowed and ignored. 22007, 22008.
+/// Parses a timestamp into microseconds since 1970-01-01 00:00. A zone is allowed and ignored. Fails with 22007 or 22008.
 pub fn parse_timestamp(text: &str) -> Result<i64> {
     parse_timestamp_as(text, DateOrder::default())
 }
 
-/// [`parse_timestamp`] with another order of fields.
+/// Like [`parse_timestamp`], but reads an ambiguous year, month and day in the given order.
 pub fn parse_timestamp_as(text: &str, order: DateOrder) -> Result<i64> {
     match infinite(text) {
         Some(micros) => Ok(micros),
@@ -72,18 +72,18 @@ pub fn parse_timestamp_as(text: &str, order: DateOrder) -> Result<i64> {
     }
 }
 
-/// Microseconds since 1970-01-01 00:00 UTC; without a zone the text is in UTC. 22007, 22008, 22023
-/// for an unknown zone.
+/// Parses a `timestamptz` into microseconds since 1970-01-01 00:00 UTC. A text without a zone is in UTC. Fails with 22007
+/// or 22008, or with 22023 for an unknown zone.
 pub fn parse_timestamptz(text: &str) -> Result<i64> {
     parse_timestamptz_in(text, &TimeZone::default())
 }
 
-/// [`parse_timestamptz`] with another zone for a text that has none.
+/// Like [`parse_timestamptz`], but a text without a time zone is read in `zone`.
 pub fn parse_timestamptz_in(text: &str, zone: &TimeZone) -> Result<i64> {
     parse_timestamptz_as(text, zone, DateOrder::default())
 }
 
-/// [`parse_timestamptz_in`] with another order of fields.
+/// Like [`parse_timestamptz_in`], but reads an ambiguous year, month and day in the given order.
 pub fn parse_timestamptz_as(text: &str, zone: &TimeZone, order: DateOrder) -> Result<i64> {
     if let Some(micros) = infinite(text) {
         return Ok(micros);
@@ -114,13 +114,13 @@ fn infinite(text: &str) -> Option<i64> {
     word.eq_ignore_ascii_case("infinity").then_some(micros)
 }
 
-/// What the text of a `time` or a `timetz` says.
+/// The parsed text of a `time` or a `timetz`.
 pub struct TimeOfDay {
     /// Microseconds since midnight.
     pub micros: i64,
-    /// Seconds east of UTC, if it has a zone.
+    /// The offset in seconds east of UTC, if the text has a time zone.
     pub offset: Option<i32>,
-    /// The start of its date as a timestamp, if it has one.
+    /// Midnight of the text's date as a timestamp, if the text has a date.
     pub midnight: Option<i64>,
 }
 
@@ -129,7 +129,7 @@ pub fn parse_time(kind: &'static str, text: &str) -> Result<TimeOfDay> {
     parse_time_as(kind, text, DateOrder::default())
 }
 
-/// [`parse_time`] with another order of the fields of its date.
+/// Like [`parse_time`], but reads an ambiguous year, month and day in the given order.
 pub fn parse_time_as(kind: &'static str, text: &str, order: DateOrder) -> Result<TimeOfDay> {
     let fields = Fields::read_as(kind, text, order, true)?;
     let has_date = fields.year.is_some() || fields.month.is_some() || fields.day.is_some();
@@ -666,7 +666,8 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// `digits` after a decimal point as microseconds. Further digits are rounded as a float is.
+/// Converts the digits after the decimal point of a second to microseconds. More than six digits are rounded through a
+/// float.
 pub(super) fn micros_of_fraction(digits: &str) -> i64 {
     if digits.len() > 6 {
         let fraction: f64 = ["0.", digits].concat().parse().unwrap_or_default();

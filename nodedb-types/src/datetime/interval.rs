@@ -30,8 +30,8 @@ impl Interval {
         days * i128::from(DAY_US) + i128::from(self.micros)
     }
 
-    /// The interval of a length in its largest units. Inverse of [`Interval::span`] up to
-    /// equality; None for a length that no interval has.
+    /// Builds an interval from a length in microseconds, using the largest units first. It is the inverse of
+    /// [`Interval::span`], up to equality. `None` if the length is out of range.
     pub fn of_span(span: i128) -> Option<Interval> {
         let part = |rest: i128, unit: i128| {
             (rest / unit).clamp(i128::from(i32::MIN), i128::from(i32::MAX)) as i32
@@ -76,7 +76,8 @@ impl Hash for Interval {
     }
 }
 
-/// Appends PostgreSQL's style: `1 year 2 mons -3 days +04:05:06.7`, `00:00:00` for nothing.
+/// Appends an interval in PostgreSQL's default style, such as `1 year 2 mons -3 days +04:05:06.7`. A zero interval is
+/// `00:00:00`.
 pub fn format_interval(interval: Interval, out: &mut String) {
     let start = out.len();
     let mut negative_before = false;

@@ -50,7 +50,7 @@ pub const fn is_finite(micros: i64) -> bool {
     !matches!(micros, i64::MIN | i64::MAX)
 }
 
-/// The same for a date.
+/// Whether a date is neither `infinity` nor `-infinity`.
 pub const fn is_finite_date(days: i32) -> bool {
     !matches!(days, i32::MIN | i32::MAX)
 }
@@ -73,7 +73,8 @@ fn field_overflow(text: &str) -> Failure {
     )
 }
 
-/// Checks a computed timestamp, which must be finite. 22008 outside the years that PostgreSQL knows.
+/// Checks the range of a computed timestamp. Fails with 22008 if it is infinite or outside the years that PostgreSQL
+/// supports.
 pub fn check_timestamp(micros: i64) -> Result<i64> {
     if !(TIMESTAMP_MIN..=TIMESTAMP_MAX).contains(&micros) {
         return Err(Failure::new(
@@ -84,7 +85,7 @@ pub fn check_timestamp(micros: i64) -> Result<i64> {
     Ok(micros)
 }
 
-/// Midnight of a date; 22008 where the timestamp type ends before the date type does.
+/// Returns midnight of a date as a timestamp. Fails with 22008 if the date is outside the range of timestamps.
 pub fn timestamp_of_date(days: i32) -> Result<i64> {
     if !is_finite_date(days) {
         return Ok(if days < 0 { i64::MIN } else { i64::MAX });
@@ -161,7 +162,7 @@ pub fn format_timestamptz_in(micros: i64, zone: &TimeZone, out: &mut String) {
     write_moment(days, time, &offset, out);
 }
 
-/// Appends `+HH[:MM[:SS]]`; `minutes`: those of zero too.
+/// Appends a UTC offset as `+HH[:MM[:SS]]`. If `minutes` is true, the minutes are written even when they are zero.
 pub fn format_offset(seconds: i32, minutes: bool, out: &mut String) {
     let sign = if seconds < 0 { '-' } else { '+' };
     let size = seconds.unsigned_abs();

@@ -29,7 +29,7 @@ pub enum DateFormat {
     German,
 }
 
-/// The order of year, month and day where a text does not tell it.
+/// The order in which the year, month and day of an ambiguous date are read.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub enum DateOrder {
     #[default]
@@ -46,8 +46,8 @@ pub struct DateStyle {
 }
 
 impl DateStyle {
-    /// The style after a list of key words such as `SQL, DMY`. What the list does not name stays as it is, or as in
-    /// `initial` if it has the word `default`. `None` for unknown or conflicting words.
+    /// Returns this style changed by a list of keywords such as `SQL, DMY`. A part that the list omits is kept, or is taken
+    /// from `initial` if the list contains `default`. `None` for unknown or conflicting words.
     pub fn changed(self, words: &str, initial: DateStyle) -> Option<DateStyle> {
         let (mut base, mut format, mut order) = (self, None, None);
         for word in words.split(',').filter(|_| !words.trim().is_empty()) {
@@ -72,7 +72,7 @@ impl DateStyle {
         })
     }
 
-    /// As `SHOW DateStyle` has it.
+    /// The text that `SHOW DateStyle` prints for this style.
     pub fn name(self) -> String {
         let format = match self.format {
             DateFormat::Iso => "ISO",

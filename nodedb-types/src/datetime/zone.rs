@@ -26,20 +26,21 @@ const OFFSET_HOURS_MAX: i32 = 167;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum TimeZone {
     Named(Tz),
-    /// The same offset at all times.
+    /// A time zone with a constant offset from UTC.
     Fixed {
         /// Seconds east of UTC.
         seconds: i32,
-        /// In POSIX form, whose sign is the opposite: `<+02>-02`.
+        /// The zone's name in POSIX form, in which the sign of the offset is inverted: `<+02>-02`.
         name: Arc<str>,
     },
     /// A POSIX form with daylight saving.
     Seasonal(Arc<Seasons>),
-    /// The abbreviation `MSK`, whose offset was another one for some years.
+    /// The abbreviation `MSK`, which had a different offset for some years.
     MoscowStandard,
 }
 
-/// A zone such as `CET-1CEST,M3.5.0,M10.5.0/3`. Standard time comes first in the pairs.
+/// A POSIX time zone with daylight saving, such as `CET-1CEST,M3.5.0,M10.5.0/3`. In each pair of values, standard time
+/// comes first.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct Seasons {
     name: String,
@@ -71,8 +72,8 @@ fn in_any_case(a: &str, b: &str) -> Ordering {
 }
 
 impl TimeZone {
-    /// The zone that a setting means: a name of the IANA database in any case, or an offset in
-    /// POSIX form (`<+02>-2`, `UTC+3`), whose sign counts to the west.
+    /// Parses a value of the `TimeZone` setting: an IANA name in any case, or a POSIX offset (`<+02>-2`, `UTC+3`), which is
+    /// positive west of UTC.
     pub fn named(text: &str) -> Option<TimeZone> {
         match NAMES.binary_search_by(|zone| in_any_case(zone.name(), text)) {
             Ok(at) => Some(TimeZone::Named(NAMES[at])),
@@ -96,8 +97,8 @@ impl TimeZone {
         !offset.dst_offset().is_zero()
     }
 
-    /// The zone that an operand of `AT TIME ZONE` or a word in a timestamp means: an abbreviation
-    /// comes before a name. 22023 for an unknown one.
+    /// Parses the zone in an `AT TIME ZONE` operand or in the text of a timestamp. Abbreviations take precedence over zone
+    /// names. Fails with 22023 for an unknown zone.
     pub fn of_operand(text: &str) -> Result<TimeZone> {
         if let Some(minutes) = abbreviation::minutes(text) {
             return Ok(TimeZone::abbreviated(text, i32::from(minutes) * 60));
@@ -115,7 +116,8 @@ impl TimeZone {
         })
     }
 
-    /// A fixed offset east of UTC, named as PostgreSQL names one that is given as a number.
+    /// Creates a zone with a fixed offset, in seconds east of UTC. It gets the name that PostgreSQL gives to a numeric
+    /// offset.
     pub fn of_offset(seconds: i32) -> TimeZone {
         let digits = |seconds: i32| {
             let mut out = String::new();
@@ -143,7 +145,7 @@ impl TimeZone {
         }
     }
 
-    /// As `SHOW TimeZone` has it. [`TimeZone::named`] reads it back.
+    /// The name that `SHOW TimeZone` prints. [`TimeZone::named`] parses it.
     pub fn name(&self) -> &str {
         match self {
             TimeZone::Named(zone) => zone.name(),
@@ -153,12 +155,12 @@ impl TimeZone {
         }
     }
 
-    /// UTC itself, under that name.
+    /// Whether this is the named zone `UTC` or `Etc/UTC`. Other zones with a zero offset do not count.
     pub fn is_utc(&self) -> bool {
         matches!(self, TimeZone::Named(Tz::UTC | Tz::Etc__UTC))
     }
 
-    /// Seconds east of UTC at a moment, and the abbreviation of the time then.
+    /// Returns the zone's offset in seconds east of UTC, and its abbreviation, at a given moment.
     pub fn at(&self, unix_seconds: i64) -> (i32, Cow<'_, str>) {
         let zone = match self {
             TimeZone::Named(zone) => zone,
@@ -207,7 +209,7 @@ impl TimeZone {
         }
     }
 
-    /// Seconds east of UTC, if they have always been the same.
+    /// Returns the zone's offset in seconds east of UTC, or `None` if it has ever changed.
     pub fn fixed_offset(&self) -> Option<i32> {
         // A zone of a place began with local mean time. The others change twice a year or never.
         let [first, winter, summer] = [i64::MIN, KNOWN_UNTIL - 1, KNOWN_UNTIL - DAY_SECONDS * 183]
@@ -215,20 +217,20 @@ impl TimeZone {
         (first == winter && winter == summer).then_some(first)
     }
 
-    /// Seconds east of UTC by which [`TimeZone::moment`] reads a local time.
+    /// Returns the offset, in seconds east of UTC, that [`TimeZone::moment`] applies to a local time.
     pub fn offset_of_local(&self, local_micros: i64) -> Result<i32> {
         Ok(((local_micros - self.moment(local_micros)?) / 1_000_000) as i32)
     }
 
-    /// The local time of a moment, both in microseconds since 1970-01-01 00:00. 22008 where it is
+    /// Converts a UTC time to local time, both in microseconds since 1970-01-01 00:00. Fails with 22008 if the result is
     /// out of range.
     pub fn local(&self, micros: i64) -> Result<i64> {
         let offset = self.offset_at(micros.div_euclid(1_000_000));
         shifted(micros, i64::from(offset))
     }
 
-    /// The moment of a local time. What the clocks skip is read by the offset before the change, what
-    /// they show twice by the offset after it, as in PostgreSQL. 22008 where it is out of range.
+    /// Converts a local time to UTC. As in PostgreSQL, a time that a clock change skips uses the offset before the change,
+    /// and a time that occurs twice uses the offset after it. Fails with 22008 if the result is out of range.
     pub fn moment(&self, local_micros: i64) -> Result<i64> {
         let local = local_micros.div_euclid(1_000_000);
         // No offset is as far as a day, so these lie on either side of a change near the time.
@@ -255,7 +257,8 @@ fn shifted(micros: i64, seconds: i64) -> Result<i64> {
         .and_then(super::check_timestamp)
 }
 
-/// The same second of a year from 2072 to 2099 that begins on the same weekday and is as long.
+/// Maps a moment to the same date and time in a year from 2072 to 2099 that has the same calendar: the same first weekday
+/// and the same length.
 fn same_calendar(unix_seconds: i64) -> i64 {
     let year = civil_from_days(unix_seconds.div_euclid(DAY_SECONDS)).0;
     let shape = |year| {
@@ -311,7 +314,7 @@ fn posix(text: &str) -> Option<TimeZone> {
     })))
 }
 
-/// `hh`, `hh:mm` or `hh:mm:ss`, perhaps with a sign.
+/// Parses `hh`, `hh:mm` or `hh:mm:ss`, with an optional sign, into seconds.
 pub(super) fn signed_seconds(text: &str) -> Option<i32> {
     let sign = if text.starts_with('-') { -1 } else { 1 };
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);

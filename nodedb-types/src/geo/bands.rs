@@ -21,13 +21,14 @@ const LATITUDE_MAX: f64 = 80.0;
 const MARGIN: f64 = 1e-11;
 const DEGREES_MARGIN: f64 = 1e-9;
 
-/// Least and greatest half-widths of a circle.
+/// A circle on the globe, divided into bands of latitude. Each band stores the least and greatest half-width of the circle
+/// in it.
 #[derive(Clone, Debug)]
 pub(super) struct Bands(Box<Table>);
 
 impl Bands {
-    /// Around a centre in degrees, `reach` degrees to the north and south, for an angle within
-    /// which all is inside and one beyond which all is outside (radians). None near the poles.
+    /// Builds the bands for a circle around `centre` that extends `reach` north and south, both in degrees. Points within
+    /// the angle `inner` are inside, and points beyond `outer` are outside (radians). `None` near the poles.
     pub(super) fn new(centre: (f64, f64), reach: f64, inner: f64, outer: f64) -> Option<Bands> {
         let (longitude, latitude) = centre;
         let (south, north) = (latitude - reach, latitude + reach);
@@ -64,7 +65,8 @@ impl Bands {
         Some(Bands(table))
     }
 
-    /// Whether a point within reach of the centre is inside, where the bands tell.
+    /// Whether a point is inside the circle, or `None` if the bands cannot decide. The point must be within the circle's
+    /// range of latitudes.
     #[inline]
     pub(super) fn decide(&self, lon: f64, lat: f64) -> Option<bool> {
         match self.0.tell(lon, lat) {
@@ -80,7 +82,8 @@ impl Bands {
         self.0.decide(lon, lat)
     }
 
-    /// The same for a row of points, as bits.
+    /// Tests 64 points against the circle. Returns two bit masks: the points that are certainly inside, and those that are
+    /// certainly outside.
     pub(super) fn decide_row(&self, points: &Points) -> (u64, u64) {
         self.0.decide_row(points)
     }

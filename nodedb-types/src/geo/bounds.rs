@@ -4,7 +4,7 @@ use ::geo::Coord;
 
 pub type Bounds = [f64; 4];
 
-/// The box of nothing. It meets no box.
+/// The empty bounding box. It intersects no box.
 pub const EMPTY: Bounds = [
     f64::INFINITY,
     f64::INFINITY,
@@ -28,7 +28,7 @@ pub fn union(a: Bounds, b: Bounds) -> Bounds {
     ]
 }
 
-/// The box of some points.
+/// Returns the bounding box of the points.
 pub fn around(points: impl IntoIterator<Item = Coord>) -> Bounds {
     let boxes = points.into_iter().map(|c| between(c, c));
     boxes.fold(EMPTY, union)
@@ -59,13 +59,13 @@ pub fn gap(a: &Bounds, b: &Bounds) -> f64 {
     x.max(y).max(0.0)
 }
 
-/// A box that holds everything within `distance` of the given one, however the distance was rounded.
+/// Expands a box so that it contains every point within `distance` of it, with a margin for rounding errors.
 pub fn widened([x0, y0, x1, y1]: Bounds, distance: f64) -> Bounds {
     let by = |c: f64| distance + (c.abs() + distance) * 1e-12;
     [x0 - by(x0), y0 - by(y0), x1 + by(x1), y1 + by(y1)]
 }
 
-/// Rounded outwards to single precision. The operator `&&` of PostGIS compares such boxes.
+/// Rounds a box outwards to single precision. PostGIS's operator `&&` compares boxes that are rounded this way.
 pub fn single_precision([x0, y0, x1, y1]: Bounds) -> Bounds {
     let down = |c: f64| match c as f32 {
         near if f64::from(near) > c => f64::from(near.next_down()),
@@ -74,7 +74,8 @@ pub fn single_precision([x0, y0, x1, y1]: Bounds) -> Bounds {
     [down(x0), down(y0), -down(-x1), -down(-y1)]
 }
 
-/// A box that meets every box which meets the given one in [`single_precision`].
+/// Expands a box for a search. The result intersects every box that would intersect `bounds` after both are rounded by
+/// [`single_precision`].
 pub fn for_single_precision(bounds: Bounds) -> Bounds {
     let [x0, y0, x1, y1] = single_precision(bounds);
     let down = |c: f64| f64::from((c as f32).next_down());

@@ -26,7 +26,7 @@ const FLAG_SRID: u32 = 0x2000_0000;
 /// Bytes of the smallest whole geometry: order, kind, count.
 const PART_BYTES_MIN: usize = 9;
 
-/// The canonical bytes of a geometry.
+/// Encodes a geometry as canonical EWKB.
 pub fn encode(geometry: &Geometry) -> Vec<u8> {
     let mut out = Vec::with_capacity(25);
     put(geometry.srid, &geometry.shape, &mut out);
@@ -104,8 +104,8 @@ fn put_u32(n: usize, out: &mut Vec<u8>) {
     out.extend(n.to_le_bytes());
 }
 
-/// Reads a whole geometry; 22P03 for bytes that are none, 0A000 for Z, M and curves, 54001 where
-/// collections are nested too deeply.
+/// Decodes a geometry from EWKB. Fails with 22P03 for malformed bytes, 0A000 for Z, M and curves, and 54001 if collections
+/// are nested too deeply.
 pub fn decode(bytes: &[u8]) -> Result<Geometry> {
     let mut reader = Reader { bytes, big: false };
     let (srid, shape) = reader.geometry(None, GEOMETRY_DEPTH_MAX)?;
@@ -115,7 +115,7 @@ pub fn decode(bytes: &[u8]) -> Result<Geometry> {
     Ok(Geometry::new(srid, shape))
 }
 
-/// Reads hexadecimal digits; 22P02 where they are none.
+/// Decodes a geometry from EWKB in hexadecimal digits. Fails with 22P02 for malformed input.
 pub fn from_hex(digits: &str) -> Result<Geometry> {
     match hex::decode(digits) {
         Ok(bytes) => decode(&bytes).map_err(|f| {
@@ -307,7 +307,7 @@ pub fn point_of(ewkb: &[u8]) -> Option<(f64, f64)> {
     (!x.is_nan()).then_some((x, y))
 }
 
-/// The kind and SRID of stored bytes; None for bytes that are no geometry.
+/// Returns the kind and the SRID of stored EWKB, or `None` if the bytes are not a geometry.
 pub fn kind_of(ewkb: &[u8]) -> Option<(Kind, i32)> {
     let (code, _) = stored_u32(ewkb.strip_prefix(&[1])?)?;
     let kind = Kind::from_code(code & !FLAG_SRID)?;

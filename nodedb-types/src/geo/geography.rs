@@ -31,7 +31,7 @@ pub(super) const RADIUS_MAX: f64 = 6_399_593.63;
 const ROUNDING: f64 = 4e-15;
 /// Added to the edges of boxes, degrees.
 const BOX_MARGIN: f64 = 1e-9;
-/// Points nearer than this intersect, metres; PostGIS's figure.
+/// The distance in metres below which two points count as intersecting, as in PostGIS.
 pub(super) const INTERSECTS_METRES: f64 = 1e-5;
 
 /// Metres between two points in degrees, exact to the rounding of 1e-8 m.
@@ -72,7 +72,7 @@ fn points(a: &Geometry, b: &Geometry) -> Option<(LonLat, LonLat)> {
     point(a).zip(point(b))
 }
 
-/// 22023 for a radius that is negative or not a number.
+/// Fails with 22023 if the radius is negative or NaN.
 pub fn check_radius(radius: f64) -> Result<()> {
     if radius >= 0.0 {
         return Ok(());
@@ -102,8 +102,8 @@ pub struct Circle {
 }
 
 impl Circle {
-    /// The centre in degrees, on the globe; 22023 for a negative radius. An infinite one holds
-    /// every point.
+    /// Creates a circle around a centre in degrees, which must be valid coordinates. An infinite radius covers every point.
+    /// Fails with 22023 for a negative radius.
     pub fn new(lon: f64, lat: f64, radius_m: f64) -> Result<Circle> {
         check_radius(radius_m)?;
         let (inner, outer) = (radius_m / RADIUS_MAX, angle_max(radius_m));
@@ -118,9 +118,9 @@ impl Circle {
         })
     }
 
-    /// Makes deciding cheaper, for as much as deciding a hundred points: the bounds of the unit
-    /// sphere as longitudes by band of latitude, so that few points need a sine. No answer
-    /// changes. Nothing happens where the circle comes near a pole.
+    /// Speeds up later point tests by precomputing longitude bounds for each band of latitude, so that few points need
+    /// trigonometry. It costs about as much as a hundred tests, and changes no result. It does nothing for a circle near a
+    /// pole.
     pub fn prepare(&mut self) {
         if self.bands.is_none() {
             let (inner, outer) = (self.radius_m / RADIUS_MAX, angle_max(self.radius_m));
@@ -128,7 +128,7 @@ impl Circle {
         }
     }
 
-    /// What [`Circle::prepare`] has made, for those who ask about many points in a row.
+    /// Returns the bands that [`Circle::prepare`] computed, for testing many points. `None` if there are none.
     pub fn prepared(&self) -> Option<Prepared<'_>> {
         self.bands.as_ref().map(|bands| Prepared { bands })
     }
@@ -143,7 +143,8 @@ impl Circle {
             .unwrap_or_else(|| distance_m(self.centre, (lon, lat)) <= self.radius_m)
     }
 
-    /// [`Circle::contains`] where it can be told without measuring: everywhere but near the rim.
+    /// Returns the result of [`Circle::contains`] without computing the exact distance. `None` for a point too near the rim
+    /// to decide that way.
     #[inline]
     pub fn decide(&self, lon: f64, lat: f64) -> Option<bool> {
         if (lat - self.centre.1).abs() > self.latitude_reach {
@@ -203,23 +204,23 @@ impl Circle {
     }
 }
 
-/// The cheap half of a prepared [`Circle::decide`].
+/// The precomputed latitude bands of a circle: the fast part of [`Circle::decide`].
 #[derive(Clone, Copy, Debug)]
 pub struct Prepared<'a> {
     bands: &'a Bands,
 }
 
 impl Prepared<'_> {
-    /// Whether [`Circle::decide`] says that a point is inside, and whether it says that it is
-    /// outside. Neither where the bands do not tell and it has to be asked itself. No branch
-    /// depends on where the point lies, as none could be foreseen.
+    /// Returns whether a point is certainly inside the circle, and whether it is certainly outside. If both are false, the
+    /// caller must use [`Circle::decide`]. It does not branch on the point's position, which would be unpredictable.
     #[inline]
     pub fn decide(&self, lon: f64, lat: f64) -> (bool, bool) {
         self.bands.decide_any(lon, lat)
     }
 
-    /// [`Prepared::decide`] for a row of points, longitude and latitude in degrees: a bit for each,
-    /// the lowest for the first. Wherever they lie, it takes as long as a few points by themselves.
+    /// Runs [`Prepared::decide`] on 64 points (longitude and latitude in degrees). Returns the inside and outside bit
+    /// masks, with the first point in the lowest bit. It takes about as long as a few single tests, wherever the points
+    /// lie.
     pub fn decide_row(&self, points: &Points) -> (u64, u64) {
         self.bands.decide_row(points)
     }
@@ -246,8 +247,8 @@ pub(super) fn direction(lon: f64, lat: f64) -> [f64; 3] {
     [cos_lat * cos_lon, cos_lat * sin_lon, sin_lat]
 }
 
-/// Brings a shape whose coordinates leave the globe back onto it, as PostGIS does: longitudes
-/// turn round, latitudes are reflected at the poles. One on the globe is not changed.
+/// Brings out-of-range coordinates into range as PostGIS does: longitudes wrap around, and latitudes are reflected at the
+/// poles. A shape with valid coordinates is returned unchanged.
 pub(super) fn onto_globe(shape: Shape) -> Shape {
     use ::geo::{CoordsIter, MapCoords};
     let on = |c: ::geo::Coord| c.x.is_nan() || (c.x.abs() <= 180.0 && c.y.abs() <= 90.0);
@@ -279,7 +280,7 @@ fn latitude(degrees: f64) -> f64 {
     }
 }
 
-/// The same angle in [-180, 180], without rounding: `%` and the subtraction are exact.
+/// Reduces an angle to [-180, 180] degrees. There is no rounding error, because `%` and the subtraction are exact.
 fn within_half_turn(degrees: f64) -> f64 {
     let rest = degrees % 360.0;
     if rest > 180.0 {

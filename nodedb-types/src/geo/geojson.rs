@@ -18,7 +18,7 @@ use crate::failure::{Failure, Result};
 use crate::limits::GEOMETRY_DEPTH_MAX;
 use crate::sqlstate::SqlState;
 
-/// Decimals of `ST_AsGeoJSON` unless told otherwise: a tenth of a millimetre on the ground.
+/// The default number of decimals in `ST_AsGeoJSON`: a tenth of a millimetre on the ground.
 pub const DECIMALS: usize = 9;
 
 /// Reads a geometry; 22023 where the text is no GeoJSON geometry, 0A000 for a third coordinate.
@@ -134,8 +134,8 @@ fn polygon(json: Option<&Json>) -> Result<Polygon> {
     Ok(super::polygon(rings))
 }
 
-/// Writes a geometry without blanks, with at most `decimals` digits after the point; names the
-/// reference system where it is known and not WGS 84.
+/// Formats a geometry as GeoJSON without spaces, with at most `decimals` digits after the point. The reference system is
+/// included if it is known and is not WGS 84.
 pub fn format(geometry: &Geometry, decimals: usize) -> String {
     let crs = match geometry.srid {
         0 | SRID_WGS84 => String::new(),

@@ -35,7 +35,7 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// Degrees, on the globe.
+    /// Creates an origin from a valid longitude and latitude, in degrees.
     pub fn new(lon: f64, lat: f64) -> Origin {
         let (sin, cos) = lat.to_radians().sin_cos();
         Origin { lon, lat, sin, cos }
@@ -45,7 +45,7 @@ impl Origin {
         (self.lon, self.lat)
     }
 
-    /// The least distance of any point between two parallels, metres. It costs next to nothing.
+    /// Returns a lower bound, in metres, of the distance to any point between two latitudes. It is very cheap to compute.
     pub fn metres_to_parallels(&self, south: f64, north: f64) -> f64 {
         metres(
             (south - self.lat)
@@ -55,7 +55,7 @@ impl Origin {
         )
     }
 
-    /// The least distance of any point in a box `[west, south, east, north]` of degrees, metres.
+    /// Returns a lower bound, in metres, of the distance to any point in a box `[west, south, east, north]` of degrees.
     pub fn metres_to_box(&self, [west, south, east, north]: &[f64; 4]) -> f64 {
         if (*west..=*east).contains(&self.lon) {
             return self.metres_to_parallels(*south, *north);
@@ -100,8 +100,8 @@ fn metres(angle: f64) -> f64 {
     (angle * RADIUS_MIN - MARGIN_M).max(0.0)
 }
 
-/// The least distance of any two points of which one lies in each of the boxes
-/// `[min x, min y, max x, max y]`, in the plane's units.
+/// Returns a lower bound of the planar distance between any point in box `a` and any point in box `b`. The boxes are `[min
+/// x, min y, max x, max y]`.
 pub fn between_boxes(a: &[f64; 4], b: &[f64; 4]) -> f64 {
     let gap = |low: usize, high: usize| (a[low] - b[high]).max(b[low] - a[high]).max(0.0);
     let apart = gap(0, 2).hypot(gap(1, 3));

@@ -33,12 +33,12 @@ pub mod wkt;
 pub use ewkb::{bbox, kind_of, point_of};
 pub use subtype::Subtype;
 
-/// The shapes themselves; `Line`, `Rect` and `Triangle` never occur in a [`Geometry`].
+/// The shape of a geometry, without its SRID. The variants `Line`, `Rect` and `Triangle` never occur in a [`Geometry`].
 pub type Shape = ::geo::Geometry<f64>;
 
-/// The one reference system of geographies: degrees of longitude and latitude on WGS 84.
+/// The SRID of WGS 84 (longitude and latitude in degrees), the only reference system for geographies.
 pub const SRID_WGS84: i32 = 4326;
-/// Largest reference id that PostGIS gives to users.
+/// The largest SRID that PostGIS allows users to use.
 pub const SRID_MAX: i32 = 999_999;
 
 /// The subtype that a spatial column may require.
@@ -76,7 +76,7 @@ impl Kind {
         }
     }
 
-    /// By name, in any case.
+    /// Looks up a kind of geometry by its name, ignoring case.
     pub fn from_name(name: &str) -> Option<Kind> {
         Kind::ALL
             .into_iter()
@@ -114,7 +114,7 @@ impl fmt::Display for Kind {
     }
 }
 
-/// A shape and the id of its reference system; 0 where none is known.
+/// A shape with its spatial reference id (SRID). An SRID of 0 means unknown.
 #[derive(Clone, Debug)]
 pub struct Geometry {
     srid: i32,
@@ -127,7 +127,8 @@ impl Geometry {
         Geometry { srid, shape }
     }
 
-    /// A computed shape. Fails with 22023 if a coordinate is not finite, or a line or ring has too few points.
+    /// Creates a geometry from a computed shape. Fails with 22023 if a coordinate is not finite, or a line or ring has too
+    /// few points.
     pub fn of_shape(shape: Shape, srid: i32) -> Result<Geometry> {
         check_shape(&shape, crate::limits::GEOMETRY_DEPTH_MAX)?;
         Geometry::new(0, shape).with_srid(srid)
@@ -187,19 +188,19 @@ impl Geometry {
         Kind::of(&self.shape)
     }
 
-    /// True where no part has a coordinate.
+    /// Whether the geometry has no coordinates in any of its parts.
     pub fn is_empty(&self) -> bool {
         is_empty(&self.shape)
     }
 
-    /// The same shape declared to be in another reference system. Negative ids are unknown, as
-    /// in PostGIS; 22023 above [`SRID_MAX`].
+    /// Sets the SRID without transforming the coordinates. A negative SRID means unknown, as in PostGIS. Fails with 22023
+    /// above [`SRID_MAX`].
     pub fn with_srid(mut self, srid: i32) -> Result<Geometry> {
         self.srid = checked_srid(i64::from(srid))?;
         Ok(self)
     }
 
-    /// Text input of a column: WKT, EWKT, or EWKB in hexadecimal digits.
+    /// Parses the text input of a spatial column: WKT, EWKT, or EWKB in hexadecimal digits.
     pub fn from_text(text: &str) -> Result<Geometry> {
         let trimmed = text.trim();
         match trimmed.as_bytes().first() {
@@ -213,7 +214,7 @@ impl Geometry {
         ewkb::encode(self)
     }
 
-    /// Reads EWKB or WKB of either byte order; 22P03 where it is not.
+    /// Decodes EWKB or WKB of either byte order. Fails with 22P03 for malformed bytes.
     pub fn from_ewkb(bytes: &[u8]) -> Result<Geometry> {
         ewkb::decode(bytes)
     }
@@ -237,7 +238,7 @@ impl Geometry {
         }
     }
 
-    /// Refuses a shape that a column of the given subtype does not take.
+    /// Fails with 22023 if a column requires a kind of geometry and this geometry is of another kind.
     pub fn check_kind(&self, column: Option<Kind>) -> Result<()> {
         match column {
             Some(kind) if kind != self.kind() => Err(invalid(format!(
@@ -248,8 +249,8 @@ impl Geometry {
         }
     }
 
-    /// The cast `::geography`: degrees on WGS 84. An unknown reference system is taken to be
-    /// that, others are refused; coordinates outside the globe are brought back onto it.
+    /// Casts to `geography`, which has degrees on WGS 84. An unknown SRID is taken as WGS 84, and any other SRID fails with
+    /// 0A000. Out-of-range coordinates are normalised.
     pub fn into_geography(self) -> Result<Geometry> {
         match self.srid {
             0 | SRID_WGS84 => Ok(Geometry::new(SRID_WGS84, geography::onto_globe(self.shape))),
@@ -340,7 +341,7 @@ fn checked_srid(srid: i64) -> Result<i32> {
     }
 }
 
-/// True where no part has a coordinate.
+/// Whether the shape has no coordinates in any of its parts.
 pub fn is_empty(shape: &Shape) -> bool {
     match shape {
         Shape::Point(p) => p.x().is_nan(),
@@ -387,7 +388,7 @@ fn polygon(mut rings: Vec<::geo::LineString<f64>>) -> ::geo::Polygon<f64> {
     ::geo::Polygon::new(exterior, rings)
 }
 
-/// The rings of a polygon, the outer one first; none of an empty one.
+/// Iterates over the rings of a polygon, the outer ring first. An empty polygon has no rings.
 pub fn rings(polygon: &::geo::Polygon<f64>) -> impl ExactSizeIterator<Item = &[::geo::Coord<f64>]> {
     let all: Vec<&[_]> = std::iter::once(polygon.exterior())
         .chain(polygon.interiors())

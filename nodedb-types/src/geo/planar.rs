@@ -46,7 +46,7 @@ pub fn contains(a: &Geometry, b: &Geometry) -> Result<bool> {
     prepared(a, b).and_then(|(a, b)| Relation::Contains.holds(&a, &b))
 }
 
-/// Both shapes, ready to be measured against one another.
+/// Prepares two geometries for distance and relation tests. Fails with 22023 if their SRIDs differ.
 pub fn prepared(a: &Geometry, b: &Geometry) -> Result<(Prepared, Prepared)> {
     a.check_srid(b)?;
     Ok((Prepared::new(a)?, Prepared::new(b)?))

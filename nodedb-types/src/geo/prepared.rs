@@ -23,7 +23,7 @@ const COORDINATE_MAX: f64 = 1e140;
 /// Children of a node of the tree.
 const FANOUT: usize = 8;
 
-/// Where a point is in a shape. The order is that of the rows of a DE-9IM matrix.
+/// The location of a point relative to a shape. The variants are in the order of the rows of a DE-9IM matrix.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Location {
     Interior,
@@ -31,24 +31,26 @@ pub enum Location {
     Exterior,
 }
 
-/// What a segment belongs to. The number of a role is its dimension.
+/// The kind of part that a segment belongs to: a point, a line or a polygon ring. The discriminant is the dimension of that
+/// part.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Role {
     Point,
     Line,
-    /// The interior of the polygon is on the left.
+    /// The segment belongs to a polygon ring. The polygon's interior is on its left.
     Ring,
 }
 
-/// Only that of a point has no length. A line or ring without length counts as a point.
+/// One straight segment of a shape. Only the segment of a point has zero length; a line or ring of zero length counts as a
+/// point.
 #[derive(Clone, Copy, Debug)]
 pub struct Segment {
     pub a: Coord,
     pub b: Coord,
     pub role: Role,
-    /// The number of its line or ring.
+    /// The index of the line or ring that the segment belongs to.
     pub chain: u32,
-    /// The number of the outer ring of its polygon.
+    /// Identifies the segment's polygon by the index of its outer ring.
     pub polygon: u32,
 }
 
@@ -62,7 +64,7 @@ pub fn side(a: Coord, b: Coord, c: Coord) -> i8 {
     }
 }
 
-/// By x and then by y. Zeros of both signs are equal.
+/// Compares two points by x and then by y. Positive and negative zero are equal.
 pub fn by_position(a: &Coord, b: &Coord) -> Ordering {
     let order = |a: f64, b: f64| (a + 0.0).total_cmp(&(b + 0.0));
     order(a.x, b.x).then_with(|| order(a.y, b.y))
@@ -92,13 +94,13 @@ impl Segment {
         bounds::has(&self.bounds(), c) && side(self.a, self.b, c) == 0
     }
 
-    /// Whether two segments whose boxes meet have a common point.
+    /// Whether two segments have a common point. The caller must have checked that their bounding boxes intersect.
     pub fn meets(&self, other: &Segment) -> bool {
         let straddles = |s: &Segment, t: &Segment| side(s.a, s.b, t.a) * side(s.a, s.b, t.b) <= 0;
         straddles(self, other) && straddles(other, self)
     }
 
-    /// Whether a parallel segment runs the same way.
+    /// Whether `other`, which must be parallel to this segment, points in the same direction.
     pub fn has_direction_of(&self, other: &Segment) -> bool {
         by_position(&self.a, &self.b) == by_position(&other.a, &other.b)
     }
@@ -124,7 +126,7 @@ impl Segment {
     }
 }
 
-/// A shape that is ready for many questions.
+/// A planar shape that is indexed for repeated spatial tests: a list of segments under a tree of bounding boxes.
 #[derive(Debug)]
 pub struct Prepared {
     pub(super) srid: i32,
@@ -221,7 +223,7 @@ impl Builder {
 }
 
 impl Prepared {
-    /// Fails with 22003 for coordinates that are too large.
+    /// Indexes the segments of a geometry. Fails with 22003 for coordinates that are too large.
     pub fn new(geometry: &Geometry) -> Result<Prepared> {
         Prepared::of_shape(geometry.shape(), geometry.srid())
     }
@@ -270,7 +272,7 @@ impl Prepared {
         &self.segments
     }
 
-    /// The boundary of its lines.
+    /// The boundary points of the shape's lines: the points at which an odd number of line ends lie.
     pub fn ends(&self) -> &[Coord] {
         &self.ends
     }
@@ -279,17 +281,17 @@ impl Prepared {
         self.segments.is_empty()
     }
 
-    /// The role of its parts of the highest dimension.
+    /// The highest dimension among the shape's parts, as a [`Role`].
     pub(super) fn role(&self) -> Role {
         self.roles.1
     }
 
-    /// Whether its parts may lie in one another.
+    /// Whether the shape is a collection or has parts of different dimensions, so that its parts may overlap.
     pub(super) fn is_mixed(&self) -> bool {
         self.kind == Kind::GeometryCollection || self.roles.0 < self.roles.1
     }
 
-    /// The point, if that is all that it has.
+    /// Returns the coordinates of the shape if it is a single point.
     pub(super) fn point(&self) -> Option<Coord> {
         match &self.segments[..] {
             [only] if only.role == Role::Point => Some(only.a),
@@ -302,8 +304,8 @@ impl Prepared {
         found.is_ok()
     }
 
-    /// Visits the segments whose boxes are wanted, in their order, until `visit` returns true. Returns whether it
-    /// did. `is_wanted` must hold for every box around one for which it holds.
+    /// Visits, in order, the segments whose bounding boxes satisfy `is_wanted`. Stops and returns true as soon as `visit`
+    /// returns true. If `is_wanted` accepts a box, it must also accept every box that contains it.
     pub fn search(
         &self,
         is_wanted: impl Fn(&Bounds) -> bool,
@@ -337,7 +339,8 @@ impl Prepared {
         self.search(|bounds| bounds::meet(bounds, area), visit)
     }
 
-    /// Where a point is in the union of the polygons, as far as their segments `count`.
+    /// Locates a point relative to the union of the shape's polygons. Only the segments for which `counts` returns true are
+    /// considered.
     pub fn locate_in_area(&self, c: Coord, counts: impl Fn(&Segment) -> bool) -> Location {
         if self.role() != Role::Ring || !bounds::has(&self.bounds, c) {
             return Location::Exterior;
@@ -449,7 +452,8 @@ impl Prepared {
         bounds::meet(&self.bounds, &other.bounds) && self.common_point(other).is_some()
     }
 
-    /// The distance and the nearest points of both shapes. `None` if one is empty, or the distance is above `most`.
+    /// Returns the distance between two shapes and the nearest point on each. `None` if a shape is empty, or the distance
+    /// is above `most`.
     pub fn nearest(&self, other: &Prepared, most: f64) -> Option<(f64, Coord, Coord)> {
         if self.segments.len() < other.segments.len() {
             return other.nearest(self, most).map(|(d, a, b)| (d, b, a));

@@ -15,12 +15,13 @@ use super::{bounds, invalid, mixed_srids};
 use crate::budget;
 use crate::failure::Result;
 
-/// The dimensions of the intersections of interior, boundary and exterior; -1 where there is none.
+/// A DE-9IM matrix: the dimensions of the intersections of two shapes' interiors, boundaries and exteriors. -1 marks an
+/// empty intersection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Matrix([[i8; 3]; 3]);
 
 impl Matrix {
-    /// Fails with 22023 for shapes of different reference systems.
+    /// Computes the DE-9IM matrix of two shapes. Fails with 22023 if their reference systems differ.
     pub fn of(a: &Prepared, b: &Prepared) -> Result<Matrix> {
         check_srids(a, b)?;
         let mut cells = [[-1, -1, -1], [-1, -1, -1], [-1, -1, 2]];
@@ -171,7 +172,8 @@ fn locate_on(shape: &Prepared, s: &Segment, c: Coord, is_rounded: bool) -> Locat
     }
 }
 
-/// A named relation of two shapes. All but `Disjoint`, and `Equals` of empty shapes, need a common point.
+/// A named spatial relation between two shapes. It can hold only if they have a common point, except for `Disjoint`, and
+/// for `Equals` of empty shapes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Relation {
     Intersects,
@@ -188,7 +190,7 @@ pub enum Relation {
 }
 
 impl Relation {
-    /// By the name of its SQL function.
+    /// Looks up a relation by the name of its SQL function, such as `st_within`.
     pub fn named(function: &str) -> Option<Relation> {
         Some(match function {
             "st_intersects" => Relation::Intersects,
@@ -206,7 +208,7 @@ impl Relation {
         })
     }
 
-    /// Fails with 22023 for shapes of different reference systems.
+    /// Whether the relation holds between `a` and `b`. Fails with 22023 if their reference systems differ.
     pub fn holds(self, a: &Prepared, b: &Prepared) -> Result<bool> {
         use Relation::*;
         check_srids(a, b)?;

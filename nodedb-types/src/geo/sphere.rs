@@ -25,7 +25,7 @@ pub fn vector(c: Coord) -> Vector {
     super::geography::direction(c.x, c.y)
 }
 
-/// Longitude and latitude in degrees.
+/// Converts a direction vector to longitude and latitude in degrees.
 pub fn degrees([x, y, z]: Vector) -> Coord {
     Coord {
         x: y.atan2(x).to_degrees(),
@@ -50,7 +50,7 @@ pub fn added(a: Vector, b: Vector, factor: f64) -> Vector {
     std::array::from_fn(|at| a[at] + b[at] * factor)
 }
 
-/// Of length 1; `None` for a vector without length.
+/// Scales a vector to length 1. `None` if its length is zero or nearly zero.
 pub fn unit(a: Vector) -> Option<Vector> {
     let length = dot(a, a).sqrt();
     (length > 1e-150).then(|| a.map(|c| c / length))
@@ -67,7 +67,8 @@ pub fn angle(a: Vector, b: Vector) -> f64 {
     dot(normal, normal).sqrt().atan2(dot(a, b))
 }
 
-/// The centre and the angle of a cap that holds some points. `None` without points or near a hemisphere.
+/// Returns the centre and the angular radius of a spherical cap that contains the points. `None` if there are no points, or
+/// if the cap would be about a hemisphere or more.
 pub fn cap(points: impl Iterator<Item = Vector> + Clone) -> Option<(Vector, f64)> {
     let (mut low, mut high) = ([1.0f64; 3], [-1.0f64; 3]);
     for point in budget::ticking(points.clone()) {
@@ -171,7 +172,7 @@ impl Face {
     }
 }
 
-/// A geography that is ready for many questions.
+/// A geography that is preprocessed for repeated distance and intersection tests.
 #[derive(Debug, Default)]
 pub struct Spherical {
     /// If that is all that it has.
@@ -244,7 +245,8 @@ impl Spherical {
         faces.any(|face| budget::ticking(&other.starts).any(|start| face.holds(*start)))
     }
 
-    /// The nearest points of both shapes: the same twice if they meet. `None` if one is empty.
+    /// Returns the nearest point on each of the two shapes, or the same point twice if they intersect. `None` if a shape is
+    /// empty.
     pub fn nearest(&self, other: &Spherical) -> Option<(Vector, Vector)> {
         let first = *self.starts.first()?;
         let mut best = (first, *other.starts.first()?);
@@ -274,7 +276,7 @@ impl Spherical {
         Some(best)
     }
 
-    /// Metres on the ellipsoid; `None` if one of them is empty.
+    /// Returns the distance between two shapes on the ellipsoid, in metres. `None` if a shape is empty.
     pub fn distance(&self, other: &Spherical) -> Option<f64> {
         budget::spend(100);
         let on_globe = |(a, b)| (degrees(a).x_y(), degrees(b).x_y());
@@ -283,7 +285,7 @@ impl Spherical {
         Some(distance_m(a, b))
     }
 
-    /// Fails with 22023 for a negative radius.
+    /// Whether `other` is at most `metres` away. Fails with 22023 for a negative distance.
     pub fn is_within(&self, other: &Spherical, metres: f64) -> Result<bool> {
         check_radius(metres)?;
         Ok(match self.point.zip(other.point) {
@@ -296,7 +298,8 @@ impl Spherical {
         self.distance(other).is_some_and(|d| d < INTERSECTS_METRES)
     }
 
-    /// Boxes in degrees that hold every point within so many metres of the shape. 22023 for a negative radius.
+    /// Returns bounding boxes, in degrees, that cover every point within `metres` of the shape. Fails with 22023 for a
+    /// negative distance.
     pub fn boxes(&self, metres: f64) -> Result<Vec<Bounds>> {
         check_radius(metres)?;
         let metres = metres + 100.0 * INTERSECTS_METRES;

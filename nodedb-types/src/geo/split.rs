@@ -9,17 +9,18 @@ use ::geo::{Coord, Line};
 use super::prepared::{Location, Prepared, Role, Segment, by_position};
 use crate::budget;
 
-/// What two segments have in common.
+/// The intersection of two segments.
 #[derive(Clone, Copy, Debug)]
 pub enum Meeting {
-    /// A point inside both. It is rounded.
+    /// The segments cross at a point in the interior of both. Its coordinates are rounded.
     Crossing(Coord),
-    /// An end of one of them.
+    /// The segments touch at an end point of one of them.
     Touch(Coord),
     Overlap(Coord, Coord),
 }
 
-/// For two segments of lines or rings. Their order and their directions do not change the result.
+/// Returns the intersection of two line or ring segments, if any. The result does not depend on their order or their
+/// directions.
 pub fn meeting(s: &Segment, t: &Segment) -> Option<Meeting> {
     budget::spend(4);
     let line = |s: &Segment| match by_position(&s.a, &s.b).is_le() {
@@ -53,7 +54,7 @@ fn on_axes(mut c: Coord, lines: [Line; 2]) -> Coord {
     c + Coord::zero()
 }
 
-/// A common point of two segments that have one.
+/// Returns a common point of two segments that are known to intersect.
 pub(super) fn common_point(s: &Segment, t: &Segment) -> Coord {
     match (s.role, t.role) {
         (Role::Point, _) => s.a,
@@ -65,13 +66,13 @@ pub(super) fn common_point(s: &Segment, t: &Segment) -> Coord {
     }
 }
 
-/// How a piece lies in a shape.
+/// The position of a piece of a segment relative to one shape.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Cover {
-    /// Whether the shape's area is on its left, and on its right.
+    /// Whether the shape's area lies on the left of the piece. The field `right` is for the other side.
     pub left: bool,
     pub right: bool,
-    /// The first segment of a line that it runs along.
+    /// The index of the first line segment of the shape that the piece runs along, if any.
     pub line: Option<usize>,
 }
 
@@ -90,11 +91,11 @@ impl Cover {
 pub struct Piece<const N: usize> {
     pub a: Coord,
     pub b: Coord,
-    /// For each shape.
+    /// The position of the piece relative to each of the `N` shapes.
     pub covers: [Cover; N],
 }
 
-/// A point where a segment meets one of a shape.
+/// A point where the segment being split meets a segment of one of the shapes.
 #[derive(Clone, Copy, Debug)]
 pub struct Contact {
     pub at: Coord,
@@ -114,9 +115,9 @@ struct Overlap {
 /// Cuts segments by the lines and rings of `N` shapes.
 pub struct Splitter<'a, const N: usize> {
     shapes: [&'a Prepared; N],
-    /// Of the last segment, in its direction.
+    /// The pieces of the most recently split segment, from its start to its end.
     pub pieces: Vec<Piece<N>>,
-    /// Of the last segment.
+    /// The points where the most recently split segment meets the shapes.
     pub contacts: Vec<Contact>,
     overlaps: Vec<Overlap>,
     cuts: Vec<Coord>,

@@ -5,7 +5,7 @@ use std::fmt;
 use super::{Geometry, Kind, SRID_MAX, invalid};
 use crate::failure::Result;
 
-/// A kind, a reference system, or both.
+/// The type modifier of a `geometry` column: a required kind, a required SRID, or both.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Subtype {
     kind: Option<Kind>,
@@ -14,7 +14,7 @@ pub struct Subtype {
 }
 
 impl Subtype {
-    /// `None` if nothing is required.
+    /// Creates a subtype. Returns `None` if it would require nothing: no kind, and an SRID of 0.
     pub fn new(kind: Option<Kind>, srid: i32) -> Option<Subtype> {
         (kind.is_some() || srid != 0).then_some(Subtype { kind, srid })
     }
@@ -26,7 +26,7 @@ impl Subtype {
         }
     }
 
-    /// Reads what [`fmt::Display`] writes, in any case.
+    /// Parses the text that [`fmt::Display`] writes for a subtype, ignoring case.
     pub fn parse(text: &str) -> Option<Subtype> {
         let (name, srid) = text.split_once(',').unwrap_or((text, "0"));
         let kind = match name.eq_ignore_ascii_case("geometry") {
@@ -45,8 +45,8 @@ impl Subtype {
         self.srid
     }
 
-    /// The value for a column. One without a reference system gets that of the column. Fails with 22023 for another
-    /// kind or system.
+    /// Checks a geometry against a column's subtype, and returns the value to store. A geometry without an SRID gets the
+    /// column's. Fails with 22023 if the kind or the SRID differs.
     pub fn fit(subtype: Option<Subtype>, geometry: Geometry) -> Result<Geometry> {
         let Some(Subtype { kind, srid }) = subtype else {
             return Ok(geometry);

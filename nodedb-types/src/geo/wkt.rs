@@ -20,7 +20,7 @@ const DECIMALS: usize = 15;
 /// How much of the text before an error its hint repeats, bytes.
 const HINT_BYTES: usize = 40;
 
-/// Reads WKT or EWKT. 22P02 where it is not, 0A000 for Z, M and curves.
+/// Parses WKT or EWKT. Fails with 22P02 for malformed text, and with 0A000 for Z, M and curves.
 pub fn parse(text: &str) -> Result<Geometry> {
     let mut parser = Parser { text, at: 0 };
     let srid = parser.srid()?;
@@ -279,7 +279,7 @@ pub fn format(geometry: &Geometry) -> String {
     out
 }
 
-/// `ST_AsEWKT`: WKT behind `SRID=n;` where a reference system is known.
+/// `ST_AsEWKT`: formats a geometry as WKT, with the prefix `SRID=n;` if its reference system is known.
 pub fn format_ewkt(geometry: &Geometry) -> String {
     match geometry.srid {
         0 => format(geometry),

@@ -59,14 +59,15 @@ impl Numeric {
         Numeric::from_big(&BigInt::from_biguint(sign, (size + 1u32) >> 1u32), scale)
     }
 
-    /// The scale of an inexact result whose first digit is estimated to have the power of ten `weight`.
+    /// Chooses the scale of an inexact result. `weight` is the estimated decimal exponent of the result's first digit.
     pub fn result_scale(weight: i32, operands: &[&Numeric]) -> i32 {
         let scales = operands.iter().map(|operand| operand.scale());
         let wanted = scales.fold(SIGNIFICANT_DIGITS_MIN - weight, i32::max);
         wanted.clamp(0, NUMERIC_PRECISION_MAX.into())
     }
 
-    /// Two narrow values as integers of one scale, if they fit.
+    /// Returns both values as unscaled integers with a common scale, and that scale. `None` unless both are narrow (at most
+    /// 38 digits) and the integers fit an `i128`.
     #[inline]
     pub(super) fn aligned(&self, other: &Numeric) -> Option<(i128, i128, u8)> {
         let ((a, own), (b, others)) = (self.narrow()?, other.narrow()?);
@@ -78,7 +79,7 @@ impl Numeric {
         })
     }
 
-    /// Two finite values as integers of one scale.
+    /// Returns two finite values as unscaled big integers with a common scale, and that scale.
     pub fn aligned_big(&self, other: &Numeric) -> (BigInt, BigInt, i32) {
         let scale = self.scale().max(other.scale());
         let integer = |n: &Numeric| n.to_big() * ten_to(scale - n.scale());
@@ -181,8 +182,8 @@ impl Numeric {
         (weight.div_euclid(4), group)
     }
 
-    /// The quotient with at least 16 significant digits, and no fewer after the point than either operand has.
-    /// PostgreSQL estimates its size in groups of four digits.
+    /// Divides by `other`. The quotient has at least 16 significant digits, and at least the scale of either operand. As in
+    /// PostgreSQL, its size is estimated in groups of four digits.
     pub fn checked_div(&self, other: &Numeric) -> Result<Numeric> {
         if let Some(special) = self.special_quotient(other)? {
             return Ok(special);
@@ -201,7 +202,7 @@ impl Numeric {
         Numeric::from_ratio(&a, &b, scale)
     }
 
-    /// The quotient towards zero, without a fraction.
+    /// Divides by `other`, and truncates the quotient towards zero to an integer.
     pub fn whole_quotient(&self, other: &Numeric) -> Result<Numeric> {
         if let Some(special) = self.special_quotient(other)? {
             return Ok(special);
@@ -232,7 +233,7 @@ impl Numeric {
         }
     }
 
-    /// The same towards zero.
+    /// Truncates towards zero to `scale` digits after the point. A negative scale truncates before the point.
     pub fn truncate(&self, scale: i32) -> Result<Numeric> {
         self.cut(scale, false)
     }

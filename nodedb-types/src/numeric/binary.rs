@@ -15,7 +15,8 @@ const INFINITY: u16 = 0xd000;
 const NEGATIVE_INFINITY: u16 = 0xf000;
 
 impl Numeric {
-    /// Reads the binary form. Digits beyond the display scale are dropped. 22P03 for other bytes.
+    /// Decodes PostgreSQL's binary wire format. Digits beyond the display scale are dropped. Fails with 22P03 for malformed
+    /// bytes.
     pub fn receive(bytes: &[u8]) -> Result<Numeric> {
         let bad = || {
             let message = "incorrect binary data format for type numeric";
@@ -44,7 +45,7 @@ impl Numeric {
         digits.cut((*scale).into(), false).finish()
     }
 
-    /// The binary form.
+    /// Encodes the value in PostgreSQL's binary wire format.
     pub fn send(&self) -> Vec<u8> {
         let sign = match self.0 {
             Form::NaN => NAN,

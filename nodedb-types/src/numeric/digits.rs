@@ -10,7 +10,7 @@ use crate::limits::{NUMERIC_SCALE_MAX, NUMERIC_WHOLE_DIGITS_MAX};
 /// `digits / 10^scale`. The scale may be negative.
 pub(crate) struct Digits {
     pub is_negative: bool,
-    /// ASCII, without leading zeros. Zero has none.
+    /// The decimal digits in ASCII, without leading zeros. Empty for zero.
     pub digits: Vec<u8>,
     pub scale: i64,
 }
@@ -26,13 +26,13 @@ impl Digits {
         }
     }
 
-    /// From the text of an integer.
+    /// Creates the decimal `text / 10^scale` from the text of an integer.
     pub(super) fn of_integer(text: &str, scale: i64) -> Digits {
         let digits = text.trim_start_matches('-').bytes();
         Digits::new(text.starts_with('-'), digits, scale)
     }
 
-    /// The value, with a scale of at least 0. 22003 if it has too many digits.
+    /// Converts the digits to a [`Numeric`] with a scale of at least 0. Fails with 22003 if there are too many digits.
     pub(crate) fn finish(mut self) -> Result<Numeric> {
         if self.scale > NUMERIC_SCALE_MAX.into() || self.weight() >= NUMERIC_WHOLE_DIGITS_MAX.into()
         {
@@ -74,7 +74,7 @@ impl Digits {
         self.scale = self.scale.max(scale);
     }
 
-    /// Without trailing zeros, also before the point.
+    /// Removes trailing zeros, including those before the point, and lowers the scale to match.
     pub(crate) fn trimmed(mut self) -> Digits {
         while self.digits.pop_if(|digit| *digit == b'0').is_some() {
             self.scale -= 1;
@@ -85,7 +85,7 @@ impl Digits {
         self
     }
 
-    /// With this scale. Dropped digits round half away from zero if `rounds`, and towards zero otherwise.
+    /// Changes the scale. Dropped digits are rounded half away from zero if `rounds` is true, and truncated otherwise.
     pub(super) fn cut(mut self, scale: i64, rounds: bool) -> Digits {
         self.extend_to(scale);
         let kept = self.digits.len().checked_sub((self.scale - scale) as usize);
@@ -140,7 +140,7 @@ impl Digits {
     }
 }
 
-/// The bytes as text, if [`Digits::finish`] could have written them for a wide value.
+/// Returns the bytes as text if they are a valid wide numeric, as [`Digits::finish`] writes it.
 pub(super) fn wide_text(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok()?;
     let size = text.strip_prefix('-').unwrap_or(text);

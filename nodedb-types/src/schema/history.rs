@@ -18,7 +18,8 @@ use crate::row::RowView;
 use crate::schema::{Collection, Column, Index};
 use crate::value::DataType;
 
-/// The columns that a version has beside those of its row. No user can create or name the last one.
+/// The system columns that a row version has in addition to the table's columns. Users can neither create nor name the last
+/// one.
 pub const COLUMNS: [(&str, DataType); 7] = [
     ("row_start", DataType::TimestampTz),
     ("row_end", DataType::TimestampTz),
@@ -29,7 +30,7 @@ pub const COLUMNS: [(&str, DataType); 7] = [
     ("", DataType::Int8),
 ];
 
-/// Positions in [`COLUMNS`]. That of each end follows that of its start.
+/// The position of `row_start` in [`COLUMNS`]. Each end column directly follows its start column.
 pub const START: usize = 0;
 pub const END: usize = 1;
 pub const START_COMMIT: usize = 2;
@@ -38,16 +39,16 @@ pub const START_ROLE: usize = 4;
 pub const END_ROLE: usize = 5;
 pub const VERSION: usize = 6;
 
-/// The end of a current version, as a time (`infinity`) and as a commit.
+/// The end time (`infinity`) and the end commit of a row version that is still current.
 pub const OPEN: i64 = i64::MAX;
-/// The time of a change that is not committed: 9999-12-31 23:59:59.999999 UTC.
+/// The placeholder for the time of an uncommitted change: 9999-12-31 23:59:59.999999 UTC.
 pub const PENDING_US: i64 = 253_402_300_799_999_999;
 pub const PENDING_COMMIT: i64 = i64::MAX - 1;
 
-/// Bytes of [`VERSION`] in a key.
+/// The number of bytes that the [`VERSION`] column takes in an encoded key.
 pub(crate) const VERSION_KEY_BYTES: usize = 9;
 
-/// What `WITH SYSTEM VERSIONING` adds to a table's definition.
+/// The part of a table's definition that `WITH SYSTEM VERSIONING` adds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Versioning {
     pub history: CollectionId,
@@ -60,7 +61,7 @@ pub struct Versioning {
 }
 
 impl Versioning {
-    /// The earliest time whose rows are all kept at `now_us`.
+    /// The earliest time from which the history is still complete at `now_us`, given its retention period.
     pub fn horizon_us(&self, now_us: i64) -> i64 {
         let kept = self
             .retention
@@ -70,13 +71,14 @@ impl Versioning {
     }
 }
 
-/// The position in [`COLUMNS`] of a name that statements can use.
+/// Returns the position in [`COLUMNS`] of the versioning column with this name, if statements can use that name.
 pub fn column_named(name: &str) -> Option<usize> {
     COLUMNS[..VERSION].iter().position(|(own, _)| *own == name)
 }
 
 impl Collection {
-    /// The history of a system-versioned table. It has the table's name, privileges and policies, and no constraints.
+    /// Returns the definition of a system-versioned table's history collection. It has the table's name, privileges and
+    /// policies, and no constraints.
     pub fn history(&self) -> Option<Collection> {
         let versioning = self.properties.versioning.as_ref()?;
         let mut history = Collection {
@@ -107,7 +109,7 @@ impl Collection {
         Some(history)
     }
 
-    /// If this is a history: the position of the first of [`COLUMNS`]. Cores know it, too.
+    /// For a history collection, the position of the first of [`COLUMNS`]; otherwise `None`. It also works on cores.
     #[inline]
     pub fn history_columns(&self) -> Option<usize> {
         let last = *self.key.last()?;
@@ -115,14 +117,15 @@ impl Collection {
         (column.name.is_empty() && column.data_type == DataType::Int8).then(|| last - VERSION)
     }
 
-    /// The id by which it is locked and found in the catalog: for a history, that of its table.
+    /// The id under which the collection is locked and found in the catalog. For a history collection, this is the id of
+    /// its table.
     pub fn table_id(&self) -> CollectionId {
         self.properties.history_of.unwrap_or(self.id)
     }
 }
 
 impl Index {
-    /// Its counterpart on the history of its table, which enforces nothing.
+    /// Returns the matching index on the table's history collection. That index enforces no constraint.
     pub fn of_history(&self, history: CollectionId) -> Option<Index> {
         let mut index = Index {
             id: self.properties.history?,
@@ -135,8 +138,8 @@ impl Index {
     }
 }
 
-/// The bytes by which a row of a collection may grow without a change of its values. Only a current version does, when it
-/// ends. Fails with XX001 for a malformed row.
+/// Returns the number of bytes by which a row may grow without an update of its values. This is 0 except for a current
+/// version in a history, which grows when it ends. Fails with XX001 for a malformed row.
 pub fn room_to_end(of: &Collection, row: &[u8]) -> Result<usize> {
     let Some(first) = of.history_columns() else {
         return Ok(0);
@@ -146,8 +149,8 @@ pub fn room_to_end(of: &Collection, row: &[u8]) -> Result<usize> {
     Ok(if is_current { VERSION_END_BYTES } else { 0 })
 }
 
-/// An encoded version with its placeholders replaced. `None` if it has none. `first`: see
-/// [`Collection::history_columns`]. Fails with XX001 for a malformed row.
+/// Replaces the placeholder time and commit in an encoded row version with those of `commit_ts`. `None` if the row has no
+/// placeholders. `first` comes from [`Collection::history_columns`]. Fails with XX001 for a malformed row.
 pub fn stamped(row: &[u8], first: usize, commit_ts: CommitTs) -> Result<Option<Vec<u8>>> {
     let (view, mut stamped) = (RowView::new(row)?, None);
     let (time, commit) = (

@@ -18,7 +18,7 @@ pub enum Strategy {
 }
 
 impl Strategy {
-    /// Each with its word in `PARTITION BY`.
+    /// All partitioning strategies, each with its keyword in `PARTITION BY`.
     pub const ALL: [(&str, Strategy); 3] = [
         ("RANGE", Strategy::Range),
         ("LIST", Strategy::List),
@@ -30,7 +30,7 @@ impl Strategy {
     }
 }
 
-/// What makes a table partitioned. Such a table has no rows of its own.
+/// The strategy and the partition key of a partitioned table. Such a table has no rows of its own.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Partitioning {
     pub strategy: Strategy,
@@ -38,23 +38,24 @@ pub struct Partitioning {
     pub key: Vec<usize>,
 }
 
-/// What makes a table a partition.
+/// The parent table and the bound of a partition.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Partition {
     /// The [`crate::Collection::first_id`] of the partitioned table.
     pub parent: CollectionId,
-    /// Its values are encoded as keys.
+    /// The partition's bound, with its values encoded as keys.
     pub bound: Bound<Vec<u8>>,
 }
 
-/// The rows that a partition takes. `T`: the form of a value.
+/// A partition bound, which defines the rows that belong to a partition. `T` is the representation of a value.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Bound<T> {
-    /// Those that no other partition takes.
+    /// The default partition, which takes the rows that belong to no other partition.
     Default,
-    /// `None` is NULL.
+    /// The values of a list partition. `None` stands for NULL.
     List(Vec<Option<T>>),
-    /// The first limits are included and the second are not. Each has one for every column of the key.
+    /// The inclusive lower bound and the exclusive upper bound of a range partition. Each has one limit for every column of
+    /// the key.
     Range(Vec<Limit<T>>, Vec<Limit<T>>),
     Hash {
         modulus: u32,
@@ -69,7 +70,7 @@ pub enum Limit<T> {
     Max,
 }
 
-/// Keys from the first one up to, and without, the second one.
+/// A range of encoded partition keys, with an inclusive start and an exclusive end.
 pub type KeyRange = (Vec<u8>, Vec<u8>);
 
 /// The first byte of each column in a key or in a limit.
@@ -79,7 +80,8 @@ const MAX: u8 = 2;
 /// The whole key of a row that has a NULL in it. It is in no range.
 const NULL: u8 = 0xFF;
 
-/// The key of a row. With a `modulus` it is the remainder of the row's hash; 0 is for ranges and lists.
+/// Encodes the partition key of a row. For hash partitioning it is the row's hash modulo `modulus`. Pass a `modulus` of 0
+/// for range and list partitioning.
 pub fn key(modulus: u32, values: &[Value]) -> Result<Vec<u8>> {
     if modulus > 0 {
         return remainder(modulus, values).map(remainder_key);
@@ -95,7 +97,7 @@ pub fn key(modulus: u32, values: &[Value]) -> Result<Vec<u8>> {
     Ok(key)
 }
 
-/// The remainder of the hash of a row's key values. `modulus` is not 0.
+/// Returns the hash of a row's partition key values modulo `modulus`, which must not be 0.
 pub fn remainder(modulus: u32, values: &[Value]) -> Result<u32> {
     Ok((hash::of_row(values)? % u64::from(modulus)) as u32)
 }
@@ -105,12 +107,13 @@ pub fn remainder_key(remainder: u32) -> Vec<u8> {
     remainder.to_be_bytes().to_vec()
 }
 
-/// The keys without a NULL.
+/// The range of all partition keys that contain no NULL.
 pub fn all_values() -> KeyRange {
     (vec![VALUE], vec![MAX])
 }
 
-/// The keys that begin with the key of one value. `is_whole`: keys have only that column.
+/// Returns the range of partition keys whose first column has the encoded value `key`. `is_whole` says that the partition
+/// key has only this column.
 pub fn starting_with(key: Vec<u8>, is_whole: bool) -> KeyRange {
     let end = [&key[..], &[if is_whole { MIN } else { MAX + 1 }]].concat();
     (key, end)
@@ -126,7 +129,8 @@ fn limits_key(limits: &[Limit<Vec<u8>>]) -> Vec<u8> {
 }
 
 impl<T> Bound<T> {
-    /// The same with other forms of its values. `convert` also gets the position of a value's column in the key.
+    /// Returns the bound with each value converted by `convert`, which also gets the position of the value's column in the
+    /// key.
     pub fn try_map<U>(&self, mut convert: impl FnMut(usize, &T) -> Result<U>) -> Result<Bound<U>> {
         let mut limits = |all: &[Limit<T>]| -> Result<Vec<Limit<U>>> {
             let limit = |(at, limit): (usize, &Limit<T>)| {
@@ -153,7 +157,7 @@ impl<T> Bound<T> {
         })
     }
 
-    /// `None` for the default partition.
+    /// The partitioning strategy that the bound belongs to. `None` for the default partition.
     pub fn strategy(&self) -> Option<Strategy> {
         match self {
             Bound::Default => None,
@@ -165,7 +169,7 @@ impl<T> Bound<T> {
 }
 
 impl Bound<Vec<u8>> {
-    /// The keys of a range or a list partition.
+    /// The key ranges that a range or list partition covers. Empty for hash and default partitions.
     pub fn ranges(&self) -> Vec<KeyRange> {
         let item = |item: &Option<Vec<u8>>| {
             let key = item
@@ -180,7 +184,7 @@ impl Bound<Vec<u8>> {
         }
     }
 
-    /// Whether a row can belong to both. Of two moduli, one must be a factor of the other.
+    /// Whether a row can satisfy both bounds. For hash bounds, one modulus must be a factor of the other.
     pub fn overlaps(&self, other: &Self) -> bool {
         match (self, other) {
             (Bound::Default, Bound::Default) => true,
@@ -205,7 +209,8 @@ impl Bound<Vec<u8>> {
         }
     }
 
-    /// With its values, for a key whose columns have these types. XX001 if they do not fit.
+    /// Decodes the bound's values, given the types of the key columns. Fails with XX001 if the bytes do not match the
+    /// types.
     pub fn decoded(&self, types: &[DataType]) -> Result<Bound<Value>> {
         self.try_map(|at, bytes| {
             let of = types
@@ -229,7 +234,7 @@ impl crate::Collection {
             .map_or(&[], |own| &own.key)
     }
 
-    /// Set for a partition.
+    /// The partition bound, if this table is a partition.
     pub fn bound(&self) -> Option<&Bound<Vec<u8>>> {
         self.properties.partition.as_ref().map(|own| &own.bound)
     }

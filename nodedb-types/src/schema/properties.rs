@@ -10,12 +10,12 @@ pub type StorageParameters = Vec<(String, String)>;
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct TableProperties {
-    /// Set once the table was rewritten; see [`crate::Collection::first_id`].
+    /// The table's original id, set once the table has been rewritten. See [`crate::Collection::first_id`].
     pub first_id: Option<CollectionId>,
-    /// `UNLOGGED`. The table is as durable as any other.
+    /// Whether the table was declared `UNLOGGED`. It is still as durable as any other table.
     pub is_unlogged: bool,
     pub replica_identity: ReplicaIdentity,
-    /// The index that `CLUSTER ON` has named. Rows have no order.
+    /// The index named in `CLUSTER ON`. It does not affect the order of the rows.
     pub clustered_on: Option<String>,
     pub storage: StorageParameters,
     pub synced: Option<Synced>,
@@ -29,11 +29,12 @@ pub struct TableProperties {
     pub period: Option<Period>,
 }
 
-/// `PERIOD FOR name (start, end)`: the valid time of a row, without its end. The table has a check constraint of this name.
+/// `PERIOD FOR name (start, end)`: the valid time of a row, with an exclusive end. The table has a check constraint of the
+/// same name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Period {
     pub name: String,
-    /// The positions of the start and the end.
+    /// The positions of the period's start and end columns.
     pub columns: [usize; 2],
 }
 
@@ -41,11 +42,11 @@ pub struct Period {
 /// computes the vectors that are NULL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Embedding {
-    /// The id of its consumer.
+    /// The id of the consumer that computes the vectors.
     pub id: CollectionId,
-    /// The position of the vector.
+    /// The position of the vector column.
     pub column: usize,
-    /// The position of the text.
+    /// The position of the source text column.
     pub source: usize,
     pub model: CollectionId,
 }
@@ -53,15 +54,17 @@ pub struct Embedding {
 /// `WITH (sync = true)`: replicas push changes to the table and pull its rows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Synced {
-    /// Part of the keys of its rows' stamps. A new epoch makes the old stamps void; 0 asks for one.
+    /// The sync epoch, which is part of the key of each row's merge stamps. A new epoch invalidates the old stamps. 0
+    /// requests a new epoch.
     pub epoch: u64,
-    /// The positions of the columns whose changes add up.
+    /// The positions of the counter columns, whose concurrent changes are added together.
     pub counters: Vec<usize>,
     /// How long tombstones and conflicts are kept.
     pub retention_seconds: u64,
 }
 
-/// The table is a replica of one on another server. All tables of a subscription have the same first four fields.
+/// The subscription by which a table replicates a table on another server. The first four fields are equal for all tables
+/// of one subscription.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Subscribed {
     pub id: CollectionId,
@@ -70,7 +73,7 @@ pub struct Subscribed {
     pub is_enabled: bool,
     /// The table's name on the server, as SQL.
     pub remote: String,
-    /// Selects the rows on the server, as SQL.
+    /// The SQL condition that selects the rows to replicate from the server.
     pub condition: Option<String>,
 }
 
@@ -103,22 +106,23 @@ pub enum ReplicaIdentity {
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct IndexProperties {
-    /// The access method that the definition names, if another one serves it.
+    /// The access method named in the index definition, if a different method implements the index.
     pub method: Option<String>,
-    /// The operator class that the definition names for each column. Empty if the index's method knows them.
+    /// The operator class named in the definition for each column. Empty if the method that implements the index supports
+    /// these classes itself.
     pub classes: Vec<Option<String>>,
     pub storage: StorageParameters,
     pub exclusion: Option<Exclusion>,
-    /// The same index on the history of a system-versioned table.
+    /// For an index of a system-versioned table, the id of the matching index on the table's history.
     pub history: Option<IndexId>,
 }
 
-/// A constraint that no two rows satisfy an operator in each of the index's columns.
+/// An exclusion constraint: no two rows may satisfy the given operators in all of the index's columns.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Exclusion {
     pub operators: Vec<String>,
     pub timing: ReferenceTiming,
-    /// It is a `UNIQUE` constraint that is deferrable, and all its operators are `=`.
+    /// Whether this implements a deferrable `UNIQUE` constraint. All its operators are then `=`.
     pub is_unique: bool,
     /// A hidden column that is true for the rows that satisfy the index's condition, and NULL for all others.
     pub guard: Option<usize>,

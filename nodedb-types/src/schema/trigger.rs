@@ -15,7 +15,7 @@ pub enum Timing {
 impl Timing {
     pub const ALL: [Timing; 3] = [Timing::Before, Timing::After, Timing::InsteadOf];
 
-    /// As SQL and `TG_WHEN` spell it.
+    /// The timing as SQL and `TG_WHEN` spell it, such as `BEFORE`.
     pub fn name(self) -> &'static str {
         match self {
             Timing::Before => "BEFORE",
@@ -25,7 +25,7 @@ impl Timing {
     }
 }
 
-/// What fires a trigger. The order is that in which PostgreSQL prints them.
+/// The kind of statement that fires a trigger. The variants are in the order in which PostgreSQL prints them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Event {
     Insert,
@@ -37,7 +37,7 @@ pub enum Event {
 impl Event {
     pub const ALL: [Event; 4] = [Event::Insert, Event::Delete, Event::Update, Event::Truncate];
 
-    /// As SQL and `TG_OP` spell it.
+    /// The event as SQL and `TG_OP` spell it, such as `INSERT`.
     pub fn name(self) -> &'static str {
         match self {
             Event::Insert => "INSERT",
@@ -48,12 +48,13 @@ impl Event {
     }
 }
 
-/// What `ALTER TABLE … ENABLE TRIGGER` sets.
+/// The firing mode of a trigger, which `ALTER TABLE … ENABLE TRIGGER` sets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum State {
     Enabled,
     Disabled,
-    /// For a session that applies replicated changes. No session is one, so it never fires.
+    /// The trigger is enabled only for sessions that apply replicated changes. There are no such sessions, so it never
+    /// fires.
     Replica,
     Always,
 }
@@ -66,7 +67,7 @@ impl State {
         State::Always,
     ];
 
-    /// As in `pg_trigger.tgenabled`.
+    /// The letter for this state in `pg_trigger.tgenabled`.
     pub fn letter(self) -> &'static str {
         match self {
             State::Enabled => "O",
@@ -83,26 +84,27 @@ impl State {
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Trigger {
-    /// Drawn from the ids of collections. It gives the OID, and stays when the trigger or its table is renamed.
+    /// The trigger's id, from the same id space as collections. It determines the OID, and does not change when the trigger
+    /// or its table is renamed.
     pub id: CollectionId,
     pub name: Arc<str>,
     pub timing: Timing,
-    /// In ascending order.
+    /// The events that fire the trigger, in ascending order.
     pub events: Vec<Event>,
-    /// The positions in `UPDATE OF`. Empty: every update counts.
+    /// The positions of the columns in `UPDATE OF`. If it is empty, every update fires the trigger.
     pub columns: Vec<usize>,
     pub is_per_row: bool,
-    /// It is fired by the committed events of its table, and not by statements.
+    /// Whether the trigger is asynchronous: it is fired by the committed events of its table, and not by statements.
     pub is_async: bool,
     /// `WHEN`, as SQL over `old` and `new`.
     pub condition: Option<String>,
     /// The id of its function.
     pub routine: CollectionId,
     pub arguments: Arc<[String]>,
-    /// The names of its transition tables.
+    /// The name of the `OLD TABLE` transition table, if the trigger has one.
     pub old_table: Option<Arc<str>>,
     pub new_table: Option<Arc<str>>,
-    /// Set for a constraint trigger.
+    /// For a constraint trigger, whether and how it is deferrable. `None` for other triggers.
     pub constraint: Option<ReferenceTiming>,
     pub state: State,
     pub comment: Option<String>,
@@ -112,7 +114,7 @@ pub struct Trigger {
 pub type Triggers = Vec<Arc<Trigger>>;
 
 impl Trigger {
-    /// Whether a statement that causes this event fires it.
+    /// Whether a statement that causes `event` fires this trigger. False for a disabled or async trigger.
     pub fn fires_on(&self, event: Event) -> bool {
         self.state.fires() && !self.is_async && self.events.contains(&event)
     }
@@ -123,7 +125,7 @@ impl Trigger {
 }
 
 impl View {
-    /// The view as its triggers see it: a table with its columns. No core has that table.
+    /// Returns a table definition with the view's columns, for use by its triggers. The table does not exist on any core.
     pub fn as_table(&self) -> Collection {
         let column = |(name, data_type): &(String, DataType)| Column::new(name, *data_type);
         Collection {
@@ -149,7 +151,7 @@ impl View {
         }
     }
 
-    /// Whether a trigger performs this kind of write to the view.
+    /// Whether the view has an enabled `INSTEAD OF` trigger for this event.
     pub fn has_instead_of(&self, event: Event) -> bool {
         self.triggers
             .iter()

@@ -10,12 +10,12 @@ pub const CHECK_OPTION: &str = "check_option";
 const SECURITY_BARRIER: &str = "security_barrier";
 const SECURITY_INVOKER: &str = "security_invoker";
 
-/// Which conditions a row must satisfy when it is written through a view.
+/// The `WITH CHECK OPTION` of a view: which conditions a row must satisfy when it is written through the view.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CheckOption {
-    /// That of the view itself.
+    /// The row must satisfy the condition of this view.
     Local,
-    /// Also those of all views below it.
+    /// The row must satisfy the conditions of this view and of all underlying views.
     Cascaded,
 }
 
@@ -37,7 +37,8 @@ pub struct ViewOptions {
 }
 
 impl ViewOptions {
-    /// Whether the conditions of a statement must not see the rows that the view filters out.
+    /// Whether the view is a security barrier: a statement's predicates must not be evaluated on rows that the view filters
+    /// out.
     pub fn is_barrier(&self) -> bool {
         self.barrier == Some(true)
     }
@@ -47,7 +48,7 @@ impl ViewOptions {
         self.invoker == Some(true)
     }
 
-    /// Sets an option, or resets it without a value. Fails with 22023 for an unknown name or an invalid value.
+    /// Sets an option, or resets it if `value` is `None`. Fails with 22023 for an unknown name or an invalid value.
     pub fn set(&mut self, name: &str, value: Option<&str>) -> Result<()> {
         let invalid = |message: String| Failure::new(SqlState::InvalidParameterValue, message);
         let boolean = |value: &str| match value.to_lowercase().as_str() {
@@ -88,12 +89,12 @@ impl ViewOptions {
     }
 }
 
-/// What makes a collection a materialized view.
+/// The query and the state of a materialized view, stored in the definition of its collection.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Materialized {
-    /// As [`View::query`].
+    /// The defining query as SQL, in the same form as [`View::query`].
     pub query: String,
-    /// As [`View::reads`].
+    /// The relations that the query names, with their column counts, as in [`View::reads`].
     pub reads: Vec<(RelationName, usize)>,
     /// False after `WITH NO DATA`: reading it is an error.
     pub is_populated: bool,

@@ -8,25 +8,25 @@
 use std::sync::OnceLock;
 
 pub const BANDS: usize = 64;
-/// Points of a row.
+/// The number of points that are tested in one batch.
 pub const ROW: usize = 64;
 
-/// Longitude and latitude, degrees.
+/// A batch of points, each as longitude and latitude in degrees.
 pub type Points = [[f64; 2]; ROW];
 
-/// What a circle's bands say.
+/// The lookup table for a circle that is divided into bands of latitude: its centre, and longitude bounds for each band.
 #[derive(Clone, Debug)]
 pub struct Table {
-    /// The centre, degrees.
+    /// The longitude of the circle's centre, in degrees.
     pub longitude: f64,
     pub latitude: f64,
-    /// Differences of latitude beyond this are surely outside, degrees.
+    /// A point whose latitude differs from the centre's by more than this many degrees is certainly outside.
     pub reach: f64,
-    /// Where the first band begins, and bands for a degree.
+    /// The latitude at which the first band begins. From there on, there are `per_degree` bands for each degree.
     pub south: f64,
     pub per_degree: f64,
-    /// For each band: degrees of longitude up to which a point is surely inside (negative when
-    /// none is), and beyond which it is surely outside.
+    /// Two distances from the centre for each band, in degrees of longitude. A point is certainly inside up to the first
+    /// (negative if no point is), and certainly outside beyond the second.
     pub widths: [[f64; 2]; BANDS],
 }
 
@@ -38,8 +38,8 @@ impl Table {
         (((latitude - self.south) * self.per_degree) as usize).min(BANDS - 1)
     }
 
-    /// Whether a point within reach of the centre is surely inside, and whether it is surely
-    /// outside. No branch depends on where it lies.
+    /// Returns whether a point is certainly inside the circle, and whether it is certainly outside. Its latitude must be
+    /// within `reach` of the centre. It does not branch on the point's position.
     #[inline]
     pub fn tell(&self, lon: f64, lat: f64) -> (bool, bool) {
         let [least, greatest] = self.widths[self.band(lat)];
@@ -48,7 +48,7 @@ impl Table {
         (apart <= least, apart > greatest)
     }
 
-    /// The same for any point.
+    /// Returns whether a point at any latitude is certainly inside the circle, and whether it is certainly outside.
     #[inline]
     pub fn decide(&self, lon: f64, lat: f64) -> (bool, bool) {
         let beyond = (lat - self.latitude).abs() > self.reach;
@@ -56,8 +56,8 @@ impl Table {
         (inside & !beyond, outside | beyond)
     }
 
-    /// [`Table::decide`] for a row of points: a bit for each that is surely inside, and for each
-    /// that is surely outside, the lowest for the first.
+    /// Runs [`Table::decide`] on a batch of points. Returns bit masks of the points that are certainly inside and certainly
+    /// outside, with the first point in the lowest bit.
     pub fn decide_row(&self, points: &Points) -> (u64, u64) {
         static DECIDE: OnceLock<BandKernel> = OnceLock::new();
         DECIDE.get_or_init(|| {
@@ -91,10 +91,10 @@ mod x86 {
 
     use super::{BANDS, BandKernel, Points, Table};
 
-    /// To be taken only where its features were detected.
+    /// The AVX-512 kernel. Use it only after its CPU features were detected.
     // SAFETY: `decide_row` takes it only after it has detected the features.
     pub(super) const AVX512: BandKernel = |table, points| unsafe { avx512(table, points) };
-    /// To be taken only where its feature was detected.
+    /// The AVX2 kernel. Use it only after its CPU feature was detected.
     // SAFETY: `decide_row` takes it only after it has detected the feature.
     pub(super) const AVX2: BandKernel = |table, points| unsafe { avx2(table, points) };
 

@@ -6,11 +6,11 @@
 
 use std::sync::OnceLock;
 
-/// Two 4-bit numbers without sign in each byte, and what the lower and the upper ones are
-/// multiplied with. All three are equally long.
+/// A dot product kernel. The first slice packs two unsigned 4-bit numbers in each byte. The second and third hold the
+/// factors for the low and the high numbers. All three have the same length.
 pub type Dot = fn(&[u8], &[i8], &[i8]) -> i32;
 
-/// The sum of products by the best that this processor can do.
+/// Returns the fastest dot product kernel that this processor supports.
 pub fn dot() -> Dot {
     static DOT: OnceLock<Dot> = OnceLock::new();
     *DOT.get_or_init(|| {
@@ -71,7 +71,7 @@ mod x86 {
                 }
             }
 
-            /// To be taken only where its features were detected.
+            /// A SIMD dot product kernel. Use it only after its CPU features were detected.
             // SAFETY: `dot` takes it only after it has detected the features.
             pub(super) const $name: Dot = |halves, low, high| unsafe { $run(halves, low, high) };
         };

@@ -25,7 +25,7 @@ struct Table {
     l1: Kernel,
 }
 
-/// The elements of a vector in memory as the bytes they would be stored as.
+/// Reinterprets a vector's elements as the bytes of its stored form, without copying.
 pub fn bytes_of(v: &[f32]) -> &[u8] {
     // SAFETY: any f32 is four initialised bytes without padding, u8 has no alignment, and the
     // length in bytes is that of the same live slice.
@@ -178,7 +178,7 @@ mod x86 {
                 }
             }
 
-            /// To be taken only where its features were detected.
+            /// The distance kernels for one instruction set. Use them only after its CPU features were detected.
             pub(super) const $name: Table = Table {
                 // SAFETY: `table` takes this one only after it has detected the features.
                 dot: |a, b| unsafe { $module::dot(a, b) },

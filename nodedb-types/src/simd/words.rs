@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 type Count = fn(&[u64]) -> u32;
 
-/// Bits that are set. At most 2^32 - 1 of them.
+/// Counts the set bits. There must be at most 2^32 - 1 of them.
 pub fn count_ones(words: &[u64]) -> u32 {
     static COUNT: OnceLock<Count> = OnceLock::new();
     COUNT.get_or_init(|| {

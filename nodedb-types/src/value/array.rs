@@ -20,7 +20,7 @@ use crate::row::{self, ValueRef};
 use crate::sqlstate::SqlState;
 use crate::value::{DataType, Value};
 
-/// The element type of an array: a type whose definition has an array type.
+/// The element type of an array. Only types whose definition has an array type can be elements.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Element {
     Bool,
@@ -58,7 +58,7 @@ macro_rules! elements {
         }
 
         impl Element {
-            /// `None` for types of which there are no arrays.
+            /// Converts a type to an array element type. `None` if the type has no array type.
             pub fn of(data_type: DataType) -> Option<Element> {
                 Some(match data_type {
                     $(DataType::$name $(($size))? => Element::$name $(($size))?,)*
@@ -93,7 +93,7 @@ pub struct Dimension {
 }
 
 impl Dimension {
-    /// With subscripts from 1.
+    /// Creates a dimension of `length` elements whose subscripts start at 1.
     pub fn of_length(length: usize) -> Dimension {
         Dimension {
             length: i32::try_from(length).unwrap_or(i32::MAX),
@@ -101,7 +101,7 @@ impl Dimension {
         }
     }
 
-    /// From one subscript to another. 54000 if that is too long.
+    /// Creates a dimension with the subscripts `lower` to `upper`, inclusive. Fails with 54000 if it is too long.
     pub fn between(lower: i32, upper: i32) -> Result<Dimension> {
         let length = i32::try_from(i64::from(upper) - i64::from(lower) + 1);
         Ok(Dimension {
@@ -156,14 +156,14 @@ fn too_many_elements() -> Failure {
     Failure::new(SqlState::ProgramLimitExceeded, message)
 }
 
-/// An array with bytes of its own.
+/// An SQL array value that owns its bytes.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Array {
     element: Element,
     bytes: Vec<u8>,
 }
 
-/// An array whose bytes are somewhere else.
+/// An SQL array value that borrows its bytes.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct ArrayView<'a> {
     element: Element,
@@ -171,8 +171,8 @@ pub struct ArrayView<'a> {
 }
 
 impl Array {
-    /// Of values that are NULL or have the type of the elements already. XX000 for others, 54000 for
-    /// more than 2 GiB.
+    /// Creates a one-dimensional array from values that are NULL or already of the element type. Fails with XX000 for other
+    /// values, and with 54000 above 2 GiB.
     pub fn new<'a>(
         element: Element,
         items: impl IntoIterator<Item = &'a Value, IntoIter: ExactSizeIterator>,
@@ -204,7 +204,8 @@ impl Array {
         Ok(Array { element, bytes })
     }
 
-    /// The same with a shape. 54000 if there can be no such array, XX000 if the shape has another number of elements.
+    /// Creates an array with the given dimensions. Fails with 54000 if they exceed the limits, and with XX000 if they do
+    /// not match the number of items.
     pub fn shaped(element: Element, dimensions: &[Dimension], items: &[Value]) -> Result<Array> {
         if Dimension::elements(dimensions)? != items.len() {
             return Err(Failure::internal(
@@ -221,7 +222,7 @@ impl Array {
         Ok(array)
     }
 
-    /// An array of the same shape, with what `convert` makes of each element.
+    /// Returns an array of the same shape, with `convert` applied to each element.
     pub fn map(
         &self,
         element: Element,
@@ -235,7 +236,7 @@ impl Array {
         )
     }
 
-    /// From the outermost to the innermost. An empty array has none.
+    /// The array's dimensions, from the outermost to the innermost. An empty array has none.
     pub fn dimensions(&self) -> Vec<Dimension> {
         self.view().dimensions().unwrap_or_default()
     }
@@ -245,7 +246,8 @@ impl Array {
         self.view().word(0) & SHAPED == 0
     }
 
-    /// Appends the [shown](Array::shown) elements with `write`. The marks open, separate and close the parts of each dimension.
+    /// Appends the elements in their [output form](Array::shown), using `write` for each. `open`, `separator` and `close`
+    /// delimit the items of each dimension.
     pub fn write_nested(
         &self,
         [open, separator, close]: [&str; 3],
@@ -283,7 +285,7 @@ impl Array {
         self.element
     }
 
-    /// As the module describes them.
+    /// The array's encoded bytes, in the layout that the module documentation describes.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -297,7 +299,7 @@ impl Array {
         self.len() == 0
     }
 
-    /// The elements in their order. XX001 when the bytes are none.
+    /// Decodes all elements in order. Fails with XX001 for malformed bytes.
     pub fn items(&self) -> Result<Vec<Value>> {
         self.view().items()
     }
@@ -310,7 +312,8 @@ impl Array {
         }
     }
 
-    /// The same as it is written out. Bytes that are no value are shown like NULL, because output cannot fail.
+    /// Returns the element at a 0-based position for output, with `char(n)` padded. Malformed bytes give NULL, because
+    /// output cannot fail.
     pub fn shown(&self, at: usize) -> Value {
         let value = self.get(at).unwrap_or(Value::Null);
         value.padded(&self.element.into())
@@ -322,8 +325,8 @@ fn malformed() -> Failure {
 }
 
 impl<'a> ArrayView<'a> {
-    /// Checks that the bytes are as long as their count says; XX001 otherwise. Single elements are
-    /// checked when they are read.
+    /// Wraps the encoded bytes of an array. Fails with XX001 if their length does not match the element count. Each element
+    /// is checked when it is read.
     pub fn new(element: Element, bytes: &'a [u8]) -> Result<ArrayView<'a>> {
         let head = bytes.first_chunk::<WORD>().ok_or_else(malformed)?;
         let (word, view) = (u32::from_le_bytes(*head), ArrayView { element, bytes });
@@ -378,7 +381,7 @@ impl<'a> ArrayView<'a> {
         bytes.map_or(0, |bytes| u32::from_le_bytes(*bytes))
     }
 
-    /// The element at a position below [`ArrayView::len`]. XX001 when its bytes are no such value.
+    /// Returns the element at a position below [`ArrayView::len`]. Fails with XX001 if its bytes are malformed.
     pub fn get(&self, at: usize) -> Result<ValueRef<'a>> {
         budget::tick();
         let end = self.word(at + 1);

@@ -17,10 +17,10 @@ use crate::value::{DataType, Value};
 use crate::vector;
 
 impl Value {
-    /// The value as a column of type `to` stores it. NULL stays NULL.
+    /// Applies the assignment cast to a column of type `to`. NULL stays NULL.
     ///
-    /// Errors: 42804 without an assignment cast, 22003 for a number out of range, 22001 for too
-    /// long a string (trailing blanks are cut), 22000 for another dimension, 22023 for another
+    /// Fails with 42804 if there is no assignment cast, 22003 for a number out of range, 22001 for a string that is too
+    /// long (excess trailing blanks are cut), 22000 for the wrong vector dimension, and 22023 for the wrong spatial
     /// subtype.
     pub fn coerce(self, to: &DataType) -> Result<Value> {
         match (self, to) {

@@ -24,9 +24,9 @@ use crate::failure::Result;
 use crate::text;
 use crate::value::{Record, Value};
 
-/// Deepest nesting of arrays and objects; the reader uses the stack of its caller's thread.
+/// The maximum nesting depth of JSON arrays and objects. The parser recurses on the stack of the calling thread.
 pub const DEPTH_MAX: usize = 512;
-/// Most digits that all exponents of one document may expand to, bytes.
+/// The maximum total number of digits (bytes) that expanding the exponents of numbers may add to one JSON document.
 pub const EXPANSION_MAX: usize = 64 << 10;
 
 /// A document in memory. Numbers are kept as their canonical text.
@@ -38,13 +38,13 @@ pub enum Json {
     Number(String),
     String(String),
     Array(Vec<Json>),
-    /// In canonical order, each key once.
+    /// An object's members in canonical key order, without duplicate keys.
     Object(Vec<(String, Json)>),
 }
 
 impl Json {
-    /// Reads a document. 22P02 where it is not JSON, 22P05 for `\u0000`, 54001 when
-    /// nested too deeply, 22003 for a number that expands too far.
+    /// Parses a JSON document. Fails with 22P02 for invalid JSON, 22P05 for `\u0000`, 54001 for too deep nesting, and 22003
+    /// for a number whose exponent expands to too many digits.
     pub fn parse(text: &str) -> Result<Json> {
         reader::read(text)
     }
@@ -98,7 +98,7 @@ pub fn key_order(a: &str, b: &str) -> std::cmp::Ordering {
     a.len().cmp(&b.len()).then_with(|| a.cmp(b))
 }
 
-/// The canonical text of a number with the opposite sign.
+/// Negates a number that is given as canonical text. Zero is returned unchanged.
 pub fn negated(number: &str) -> String {
     match number.strip_prefix('-') {
         Some(positive) => positive.to_owned(),
@@ -115,7 +115,7 @@ pub fn canonical(text: &str) -> Result<String> {
     Ok(out)
 }
 
-/// An object of named values, canonical, as PostgreSQL's `to_jsonb` of a row.
+/// Builds the canonical text of a JSON object from names and values, as PostgreSQL's `to_jsonb` does for a row.
 pub fn object<'a>(members: impl IntoIterator<Item = (&'a str, &'a Value)>) -> String {
     let mut members: Vec<_> = members.into_iter().collect();
     members.sort_by(|(a, _), (b, _)| key_order(a, b));
@@ -206,12 +206,12 @@ pub fn write_text(value: &Value, out: &mut String) {
     }
 }
 
-/// The same for a row, with `separator` between its fields.
+/// Appends a row as a JSON object, as `to_json` writes it, with `separator` between its fields.
 pub fn write_fields(record: &Record, separator: &str, out: &mut String) {
     write_fields_with(record, separator, out, write_text);
 }
 
-/// Appends a row as an object whose values `write` appends.
+/// Appends a row as a JSON object, using `write` for each value and `separator` between the fields.
 pub fn write_fields_with(
     record: &Record,
     separator: &str,
@@ -244,8 +244,8 @@ fn iso_8601(local_micros: i64, offset: &str) -> String {
     format!("{}{offset}{era}", time.replacen(' ', "T", 1))
 }
 
-/// What JSON has for a `timestamptz` in a session whose time zone is `zone`. 22008 where the local
-/// time is out of range.
+/// Formats a `timestamptz` for JSON output, as ISO 8601 in the time zone `zone`. Fails with 22008 if the local time is out
+/// of range.
 pub fn moment_in(micros: i64, zone: &TimeZone) -> Result<String> {
     let mut offset = String::new();
     datetime::format_offset(

@@ -56,8 +56,8 @@ pub fn is_key_type(data_type: &DataType) -> bool {
         )
 }
 
-/// Appends the key bytes of a value. 0A000 for a type without a key form, when nothing is
-/// appended. The length is not limited here, see [`check_length`].
+/// Appends the key bytes of a value. Fails with 0A000, and appends nothing, if the type cannot be a key. The length is not
+/// checked here, see [`check_length`].
 pub fn encode(value: &Value, out: &mut Vec<u8>) -> Result<()> {
     if let Value::Vector(_) | Value::Geometry(_) | Value::Geography(_) = value {
         let name = value.type_name();
@@ -78,7 +78,8 @@ pub fn is_in_order(data_type: &DataType) -> bool {
     !matches!(data_type, DataType::Array(_))
 }
 
-/// The same for any type. Arrays and rows are grouped and sorted by these bytes, whatever they hold.
+/// Appends the key bytes of a value of any type. Arrays and rows are grouped and sorted by these bytes, whatever their
+/// element types.
 fn encode_any(value: &Value, is_sortable: bool, out: &mut Vec<u8>) -> Result<()> {
     out.push(if value.is_null() { TAG_NULL } else { TAG_VALUE });
     match value {
@@ -176,7 +177,7 @@ pub fn of(value: &Value) -> Result<Vec<u8>> {
     Ok(out)
 }
 
-/// The key bytes of several values, one behind another.
+/// Returns the concatenated key bytes of several values.
 pub fn of_all<'a>(values: impl IntoIterator<Item = &'a Value>) -> Result<Vec<u8>> {
     let mut values = values.into_iter();
     let mut out = values.next().map_or_else(|| Ok(Vec::new()), of)?;
@@ -186,7 +187,7 @@ pub fn of_all<'a>(values: impl IntoIterator<Item = &'a Value>) -> Result<Vec<u8>
     Ok(out)
 }
 
-/// 54000 for a key too long to be indexed.
+/// Fails with 54000 if the key is too long to be indexed.
 pub fn check_length(key: &[u8]) -> Result<()> {
     if key.len() <= KEY_BYTES_MAX {
         return Ok(());

@@ -16,7 +16,7 @@ use crate::row::{self, RowView, ValueRef};
 use crate::sqlstate::SqlState;
 use crate::value::{DataType, Value};
 
-/// A row value with bytes of its own.
+/// A row value that owns its bytes.
 #[derive(Clone, Debug)]
 pub struct Record {
     of: RowType,
@@ -25,7 +25,7 @@ pub struct Record {
     definition: Option<Pin>,
 }
 
-/// A row value whose bytes are somewhere else.
+/// A row value that borrows its bytes.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct RecordView<'a> {
     of: RowType,
@@ -43,8 +43,8 @@ fn undefined() -> Failure {
 }
 
 impl Record {
-    /// Of one value per field, each NULL or of the field's type already. XX000 for others, 54001 and 54000 for rows
-    /// that are nested too deeply, or too large for their depth.
+    /// Creates a row from one value per field, each NULL or already of the field's type. Fails with XX000 for other values,
+    /// 54001 if rows are nested too deeply, and 54000 if the row is too large for its depth.
     pub fn new(of: RowType, values: &[Value]) -> Result<Record> {
         let definition = DataType::Record(of).pin();
         let fields = definition.as_ref().and_then(Pin::fields);
@@ -88,7 +88,7 @@ impl Record {
         })
     }
 
-    /// [`Record::new`] with a type that has no name.
+    /// Like [`Record::new`], but creates an anonymous row type from `fields`.
     pub fn anonymous(
         fields: impl IntoIterator<Item = (String, DataType)>,
         values: &[Value],
@@ -96,12 +96,12 @@ impl Record {
         Record::new(RowType::anonymous(fields)?, values)
     }
 
-    /// Never [`RowType::ANY`].
+    /// The concrete type of the row value. It is never [`RowType::ANY`].
     pub fn row_type(&self) -> RowType {
         self.of
     }
 
-    /// Panics for a value that was decoded with a type that is not linked to the catalog.
+    /// The fields of the row's type. Panics if the value was decoded with a type that is not linked to the catalog.
     pub fn fields(&self) -> Arc<[Field]> {
         let fields = self.own_fields();
         fields.expect("the type of a row value is linked").clone()
@@ -133,8 +133,8 @@ impl Record {
         fields.iter().map(value).collect()
     }
 
-    /// Each field with its value as it is written out: `char(n)` has its blanks. Bytes that are no value are shown like
-    /// NULL, because output cannot fail.
+    /// Calls `show` for each field with its value for output, in which `char(n)` is padded. Malformed bytes give NULL,
+    /// because output cannot fail.
     pub fn shown(&self, mut show: impl FnMut(usize, &Field, Value)) {
         for (at, field) in self.fields().iter().enumerate() {
             let value = self.get(at).unwrap_or(Value::Null);
@@ -149,7 +149,8 @@ impl Record {
         Record::new(self.of, &values)
     }
 
-    /// The same fields as a row of another type, by position. 42846 for another number of fields.
+    /// Casts the row to the row type `to`, matching the fields by position and applying `convert` to each. Fails with 42846
+    /// if the numbers of fields differ.
     pub fn converted(
         self,
         to: RowType,
@@ -204,7 +205,7 @@ fn deepest(values: &[Value]) -> Result<usize> {
 }
 
 impl<'a> RecordView<'a> {
-    /// From the bytes of a value whose declared type is `declared`.
+    /// Decodes a row value from its bytes, given its declared type.
     pub(crate) fn read(declared: RowType, bytes: &'a [u8]) -> Result<ValueRef<'a>> {
         let (of, bytes) = match bytes.split_first_chunk() {
             _ if declared != RowType::ANY => (declared, bytes),
@@ -215,12 +216,12 @@ impl<'a> RecordView<'a> {
         Ok(ValueRef::Record(RecordView { of, bytes }))
     }
 
-    /// Whether it can stand where the declared type is `declared`.
+    /// Whether the row value is valid for the declared type: its own type, or [`RowType::ANY`].
     pub(crate) fn fits(&self, declared: RowType) -> bool {
         declared == self.of || declared == RowType::ANY
     }
 
-    /// Appends what [`RecordView::read`] reads.
+    /// Appends the row value's bytes in the form that [`RecordView::read`] decodes.
     pub(crate) fn write(&self, declared: RowType, out: &mut Vec<u8>) {
         if declared == RowType::ANY {
             out.extend(self.of.tag());

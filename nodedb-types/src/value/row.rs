@@ -61,7 +61,7 @@ pub fn encode(values: &[Value], types: &[DataType]) -> Result<Vec<u8>> {
     Ok(row)
 }
 
-/// The same into memory that is used for one row after another; what it holds is replaced.
+/// Like [`encode`], but writes the row into a reusable buffer, replacing its contents.
 pub fn encode_into(values: &[Value], types: &[DataType], row: &mut Vec<u8>) -> Result<()> {
     if values.len() != types.len() {
         let message = format!(
@@ -118,7 +118,7 @@ fn admit_large(lengths: impl Iterator<Item = usize>, bytes: usize) -> Result<()>
     Ok(())
 }
 
-/// Fails with 54000 for a row above [`ROW_BYTES_MAX`], where values cannot be stored out of line.
+/// Fails with 54000 if the row exceeds [`ROW_BYTES_MAX`]. It is for callers that cannot store values out of line.
 pub fn check_inline(row: &[u8]) -> Result<()> {
     match row.len() <= ROW_BYTES_MAX {
         true => Ok(()),
@@ -126,10 +126,10 @@ pub fn check_inline(row: &[u8]) -> Result<()> {
     }
 }
 
-/// A row of some columns of an encoded row, in the order given; a column may come twice. Their
-/// bytes are copied as they are, so no types are needed.
+/// Builds a row from the given columns of an encoded row, in the given order. A column may be repeated. The bytes are
+/// copied unchanged, so no types are needed.
 ///
-/// Errors: XX001 when the row is malformed, 54000 above [`ROW_BYTES_MAX`].
+/// Fails with XX001 if the row is malformed, and with 54000 above [`ROW_BYTES_MAX`].
 pub fn project(row: &[u8], columns: &[usize]) -> Result<Box<[u8]>> {
     let view = RowView::new(row)?;
     let projected = assembled(columns.len(), |at| view.column_bytes(columns[at]))?;
@@ -137,8 +137,8 @@ pub fn project(row: &[u8], columns: &[usize]) -> Result<Box<[u8]>> {
     Ok(projected.into_boxed_slice())
 }
 
-/// A row with the columns that `added`, another encoded row, has behind those of its own. One that is
-/// malformed stays as it is, and fails when its columns are read.
+/// Extends an encoded row that has fewer columns than the encoded row `added`, taking the missing columns from `added`. A
+/// malformed row is returned unchanged, and fails when its columns are read.
 pub fn extended<'a>(row: &'a [u8], added: &[u8]) -> Cow<'a, [u8]> {
     let (Ok(own), Ok(more)) = (RowView::new(row), RowView::new(added)) else {
         return Cow::Borrowed(row);
@@ -154,19 +154,19 @@ pub fn extended<'a>(row: &'a [u8], added: &[u8]) -> Cow<'a, [u8]> {
     all.map_or(Cow::Borrowed(row), Cow::Owned)
 }
 
-/// A row of columns whose bytes are given, as the table above has them; `None` for NULL.
+/// Assembles an encoded row from the encoded bytes of its columns. `None` stands for NULL.
 pub fn of_cells(cells: &[Option<&[u8]>]) -> Result<Vec<u8>> {
     assembled(cells.len(), |at| Ok(cells[at]))
 }
 
-/// The same for a row that is to be stored: 54000 above the limits of [`encode`].
+/// Assembles a row for storage from the encoded bytes of its columns. Fails with 54000 above the limits of [`encode`].
 pub fn encode_cells(cells: &[Option<&[u8]>]) -> Result<Vec<u8>> {
     let mut row = Vec::new();
     encode_cells_into(cells, &mut row)?;
     Ok(row)
 }
 
-/// The same into memory that is used for one row after another; what it holds is replaced.
+/// Like [`encode_cells`], but writes the row into a reusable buffer, replacing its contents.
 pub fn encode_cells_into(cells: &[Option<&[u8]>], row: &mut Vec<u8>) -> Result<()> {
     let lengths = || cells.iter().flatten().map(|cell| cell.len());
     let data: usize = lengths().sum();
@@ -334,8 +334,8 @@ pub(crate) fn malformed(what: &str) -> Failure {
 }
 
 impl<'a> RowView<'a> {
-    /// Checks the header and that the data are as long as it says; XX001 otherwise. Single
-    /// columns are checked when they are read.
+    /// Wraps an encoded row. Fails with XX001 if the header is malformed or does not match the length of the data. Each
+    /// column is checked when it is read.
     #[inline(always)]
     pub fn new(row: &'a [u8]) -> Result<RowView<'a>> {
         let Some(([version, width, low, high], rest)) = row.split_first_chunk::<HEADER>() else {
@@ -374,7 +374,7 @@ impl<'a> RowView<'a> {
         Ok(view)
     }
 
-    /// Columns stored; later ones are NULL.
+    /// The number of stored columns. Columns beyond them read as NULL.
     #[inline]
     pub fn columns(&self) -> usize {
         self.columns
@@ -395,8 +395,8 @@ impl<'a> RowView<'a> {
         }
     }
 
-    /// The bytes of one column as the table above has them; None for NULL. XX001 when its
-    /// offsets are out of bounds, 54000 when it is out of line.
+    /// Returns the encoded bytes of one column, or `None` for NULL. Fails with XX001 if its offsets are out of bounds, and
+    /// with 54000 if it is stored out of line.
     #[inline(always)]
     pub fn column_bytes(&self, column: usize) -> Result<Option<&'a [u8]>> {
         if self.is_absent(column) {
@@ -412,8 +412,7 @@ impl<'a> RowView<'a> {
             .ok_or_else(|| malformed("column out of bounds"))
     }
 
-    /// One column, which the schema says is of `data_type`. XX001 when its bytes are no such
-    /// value.
+    /// Reads one column as a value of `data_type`. Fails with XX001 if its bytes are not a valid value of that type.
     pub fn column(&self, column: usize, data_type: &DataType) -> Result<ValueRef<'a>> {
         match self.column_bytes(column)? {
             Some(bytes) => ValueRef::read(bytes, data_type),
@@ -421,7 +420,7 @@ impl<'a> RowView<'a> {
         }
     }
 
-    /// All columns of a schema as values of their own.
+    /// Decodes the row into owned values, one for each of `types`.
     pub fn to_values(&self, types: &[DataType]) -> Result<Vec<Value>> {
         let column = |(at, data_type)| Ok(self.column(at, data_type)?.to_owned());
         types.iter().enumerate().map(column).collect()

@@ -70,7 +70,7 @@ pub fn parse(text: &str, data_type: &DataType) -> Result<Value> {
     }
 }
 
-/// [`parse`] in a session with these settings.
+/// Like [`parse`], but uses a session's settings, such as its time zone and date order.
 pub fn parse_in(text: &str, data_type: &DataType, style: &Style) -> Result<Value> {
     let (zone, order) = (&style.zone, style.formats.dates.order);
     match data_type {
@@ -98,7 +98,7 @@ pub fn parse_in(text: &str, data_type: &DataType, style: &Style) -> Result<Value
     }
 }
 
-/// [`format`] in a session with these settings.
+/// Like [`format`], but uses a session's settings, such as its time zone and date style.
 pub fn format_in(value: &Value, style: &Style, out: &mut String) {
     if !value
         .data_type_hint()
@@ -156,7 +156,7 @@ pub fn format(value: &Value, out: &mut String) {
     }
 }
 
-/// Text holds no NUL; PostgreSQL's clients could not read past it. 22021.
+/// Fails with 22021 if the text contains a NUL, because PostgreSQL clients could not read past it.
 pub fn check_text(text: &str) -> Result<()> {
     if text.as_bytes().contains(&0) {
         return Err(Failure::new(

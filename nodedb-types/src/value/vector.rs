@@ -25,12 +25,12 @@ pub(crate) use text::{parse_as, parse_element};
 
 const NAME: &str = "vector";
 
-/// How far two vectors are apart; smaller is nearer for each of them.
+/// A distance metric for vectors. With every metric, smaller means nearer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Metric {
     /// Euclidean distance.
     L2,
-    /// One minus the cosine of the angle; NaN where a vector has no direction.
+    /// One minus the cosine of the angle. NaN if either vector is zero.
     Cosine,
     /// The negative inner product, so that ascending order is best first.
     NegativeInner,
@@ -83,22 +83,23 @@ pub fn as_elements(value: &Value) -> Option<Cow<'_, [f32]>> {
     }
 }
 
-/// The same, with XX000 for a value of another type.
+/// Returns the elements of a `vector` or a `halfvec`. Fails with XX000 for a value of another type.
 pub fn elements(value: &Value) -> Result<Cow<'_, [f32]>> {
     as_elements(value).ok_or_else(|| Failure::internal(format!("not a vector: {value:?}")))
 }
 
-/// Refuses NaN and infinity, which no vector holds.
+/// Fails with 22000 if an element is NaN or infinite.
 pub fn check_elements(v: &[f32]) -> Result<()> {
     v.iter().try_for_each(|x| check_element_as(NAME, *x))
 }
 
-/// Refuses numbers of dimensions that no vector has.
+/// Fails with 22000 for zero dimensions, and with 54000 above [`VECTOR_DIMENSIONS_MAX`].
 pub fn check_length(dimensions: usize) -> Result<()> {
     check_length_as(NAME, dimensions)
 }
 
-/// Both checks. `name` is that of the type, for messages.
+/// Checks that a vector has a valid number of dimensions and only finite elements. `name` is the type name for error
+/// messages.
 pub fn check_as(name: &str, v: &[f32]) -> Result<()> {
     check_length_as(name, v.len())?;
     v.iter().try_for_each(|x| check_element_as(name, *x))
@@ -137,7 +138,7 @@ pub fn check_same_dimensions(a: &[f32], b: &[f32]) -> Result<()> {
     check_same_as(NAME, a.len(), b.len())
 }
 
-/// The same for operands of the type `name`, with these dimensions.
+/// Fails with 22000 if the dimensions `a` and `b` of two operands differ. `name` is the type name for the error message.
 pub fn check_same_as(name: &str, a: usize, b: usize) -> Result<()> {
     match a == b {
         true => Ok(()),
@@ -149,7 +150,7 @@ fn data(message: impl Into<String>) -> Failure {
     Failure::new(SqlState::DataException, message)
 }
 
-/// Distance of two vectors of equal dimensions (the caller has checked; a debug assertion).
+/// Returns the distance between two vectors. The caller must ensure equal dimensions; only a debug assertion checks it.
 pub fn distance(metric: Metric, a: &[f32], b: &[f32]) -> f64 {
     let b = kernel::bytes_of(b);
     match metric {
@@ -169,7 +170,7 @@ pub fn distance_checked(metric: Metric, a: &[f32], b: &[f32]) -> Result<f64> {
     Ok(distance(metric, a, b))
 }
 
-/// The sum of squares as the cosine uses it. What an index may store beside a vector.
+/// Returns the sum of squares that the cosine distance uses. An index may store it with the vector.
 pub fn squared_norm(v: &[f32]) -> f32 {
     kernel::squared_norm(kernel::bytes_of(v))
 }
@@ -225,8 +226,8 @@ impl Probe {
         }
     }
 
-    /// The same where the index kept [`squared_norm`] of the stored vector, which saves the
-    /// cosine half of its work; other metrics ignore it.
+    /// Like [`Probe::distance`], but takes the precomputed [`squared_norm`] of the stored vector. That halves the work for
+    /// the cosine metric; other metrics ignore it.
     pub fn distance_with_norm(&self, stored: &[u8], stored_squared_norm: f32) -> f64 {
         match self.metric {
             Metric::Cosine => self.cosine_with_norm(stored, stored_squared_norm),
@@ -272,7 +273,7 @@ fn element_wise(a: &[f32], b: &[f32], f: impl Fn(f32, f32) -> f32) -> Result<Vec
     Ok(result)
 }
 
-/// 22003 for an `overflow` or an `underflow` of an element.
+/// Creates the 22003 error for a vector element that is out of range. `how` is `overflow` or `underflow`.
 pub fn out_of_range(how: &str) -> Failure {
     Failure::new(
         SqlState::NumericOutOfRange,
@@ -280,13 +281,13 @@ pub fn out_of_range(how: &str) -> Failure {
     )
 }
 
-/// One vector after the other; 54000 above the most dimensions.
+/// Concatenates two vectors. Fails with 54000 if the result has too many dimensions.
 pub fn concat(a: &[f32], b: &[f32]) -> Result<Vec<f32>> {
     check_length(a.len() + b.len())?;
     Ok([a, b].concat())
 }
 
-/// The vector of length one in the same direction; of zeros, itself.
+/// Scales a vector to length one. A zero vector stays zero.
 pub fn l2_normalize(v: &[f32]) -> Vec<f32> {
     let norm = norm(v);
     if norm == 0.0 {
@@ -295,7 +296,7 @@ pub fn l2_normalize(v: &[f32]) -> Vec<f32> {
     v.iter().map(|&x| (f64::from(x) / norm) as f32).collect()
 }
 
-/// `count` elements from the 1-based `start`; what lies outside the vector is left out.
+/// Returns `count` elements from the 1-based position `start`. Positions outside the vector are skipped.
 pub fn subvector(v: &[f32], start: i32, count: i32) -> Result<Vec<f32>> {
     let length = v.len() as i64;
     let first = (i64::from(start) - 1).clamp(0, length);
@@ -304,7 +305,7 @@ pub fn subvector(v: &[f32], start: i32, count: i32) -> Result<Vec<f32>> {
     Ok(v[first as usize..end as usize].to_vec())
 }
 
-/// Order of vectors in SQL: by elements, a prefix before what it begins.
+/// Compares two vectors element by element, as SQL does. A vector that is a prefix of the other sorts first.
 pub fn compare(a: &[f32], b: &[f32]) -> Ordering {
     for (x, y) in a.iter().zip(b) {
         // Not total_cmp: zero equals negative zero.

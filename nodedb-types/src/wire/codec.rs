@@ -14,7 +14,7 @@ use crate::value::{Array, ArrayView, Element};
 use crate::yield_point;
 use crate::{DataType, Failure, RelationName, Result, SqlState, Value};
 
-/// Appends fields.
+/// Encodes fields into the payload of a native protocol message.
 #[derive(Default)]
 pub struct Writer(pub(super) Vec<u8>);
 
@@ -73,7 +73,7 @@ impl Writer {
         }
     }
 
-    /// A tag and the value's bytes; see the table in `docs/format/native.md`.
+    /// Writes a value as a type tag and its bytes. See the table in `docs/format/native.md`.
     pub fn value(&mut self, value: &Value) {
         match value {
             Value::Null => self.u8(0),
@@ -191,7 +191,7 @@ fn in_range(value: Value) -> Result<Value> {
     Ok(value)
 }
 
-/// Takes fields from a payload.
+/// Decodes fields from the payload of a native protocol message.
 pub struct Reader<'a> {
     rest: &'a [u8],
     items: usize,
@@ -221,12 +221,12 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Whether every byte was taken.
+    /// Whether the whole payload has been read.
     pub fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// Fails unless every byte was taken.
+    /// Fails with 08P01 if unread bytes remain in the payload.
     pub fn finish(self) -> Result<()> {
         if self.rest.is_empty() {
             Ok(())

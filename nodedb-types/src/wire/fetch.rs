@@ -14,30 +14,30 @@ pub struct Fetch {
     pub budget: Budget,
 }
 
-/// How large a tree may be.
+/// The size limits for the tree of related rows that a fetch returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Budget {
-    /// Levels below the root.
+    /// The maximum number of levels below the root.
     pub depth: u32,
-    /// Rows of all levels, if each is as large as its limit allows.
+    /// The maximum total number of rows, assuming that every level returns as many rows as its limit allows.
     pub rows: u64,
 }
 
-/// The rows of one table, and what is fetched for each of them.
+/// One level of a fetch: a query on one table, and the relations to fetch for each of its rows.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Level {
     pub query: SetQuery,
     pub relations: Vec<Relation>,
 }
 
-/// A foreign key that is followed.
+/// A foreign key that a fetch follows to get related rows.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Relation {
-    /// The name of its column in the answer.
+    /// The name of the result column that holds the related rows.
     pub name: String,
-    /// True: the rows that refer to this row. False: the row to which this row refers.
+    /// Whether to fetch the rows that reference this row (`true`), or the one row that this row references (`false`).
     pub is_many: bool,
-    /// The name of the foreign key or of one of its referring columns, if the tables have several.
+    /// Selects the foreign key if the two tables have several, by its name or by one of its referencing columns.
     pub via: Option<String>,
     pub level: Level,
 }
@@ -137,7 +137,7 @@ impl Fetch {
     }
 }
 
-/// A related row as the answer carries it.
+/// Encodes a related row, as names and values, for the reply to a fetch.
 pub fn encode_row<'a>(cells: impl ExactSizeIterator<Item = (&'a str, &'a Value)>) -> Vec<u8> {
     let mut w = Writer::new();
     w.u32(cells.len() as u32);
@@ -148,7 +148,7 @@ pub fn encode_row<'a>(cells: impl ExactSizeIterator<Item = (&'a str, &'a Value)>
     w.finish()
 }
 
-/// Fails with 08P01 for bytes that [`encode_row`] did not write.
+/// Decodes a related row in the reply to a fetch. Fails with 08P01 for bytes that [`encode_row`] did not write.
 pub fn decode_row(bytes: &[u8]) -> Result<Row> {
     let mut r = Reader::new(bytes);
     let row = r.list(|r| Ok((r.text()?, r.value()?)))?;

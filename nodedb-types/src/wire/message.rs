@@ -9,7 +9,7 @@ use crate::{Failure, Result, SqlState, Value};
 /// The first message of each side.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// The client's newest version; in the answer the version chosen.
+    /// The protocol version. The client sends the newest that it supports, and the server replies with the chosen one.
     pub version: u16,
     /// Name and version of the program, for logs.
     pub agent: String,
@@ -46,23 +46,23 @@ impl Hello {
     }
 }
 
-/// Who a client is, and what shows it.
+/// The client's login message, with its user name and credentials.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
     pub user: String,
-    /// What a client sends that does not prove a password: an access token ([`crate::access_token`]), or that by
-    /// which the process that runs the node connects to it. Otherwise empty.
+    /// The credential of a client that does not log in by password: an access token ([`crate::access_token`]), or the
+    /// secret with which the node's own process connects. Otherwise empty.
     pub pass: String,
-    /// A message of [`crate::scram`].
+    /// The client's SCRAM message, see [`crate::scram`].
     pub proof: String,
 }
 
-/// What a server says to a [`Login`].
+/// The server's reply to a [`Login`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Challenge {
-    /// A message of [`crate::scram`]; empty where no password is needed.
+    /// The server's SCRAM message, see [`crate::scram`]. Empty if no password is needed.
     pub data: String,
-    /// The client is known now.
+    /// Whether the client is now authenticated.
     pub is_done: bool,
 }
 
@@ -109,7 +109,7 @@ impl Challenge {
 /// A row as named cells; columns not named are NULL.
 pub type Row = Vec<(String, Value)>;
 
-/// What a client asks for.
+/// A client's request in the native protocol.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Request {
     /// One SQL statement with values for `$1`, `$2`, ...
@@ -128,7 +128,7 @@ pub enum Request {
         collection: String,
         rows: Vec<Row>,
     },
-    /// Deletes rows by primary key, all of them or none; `Done` counts those that were there.
+    /// Deletes rows by primary key, atomically. `Done` reports how many of them existed.
     Delete {
         collection: String,
         keys: Vec<Value>,
@@ -140,12 +140,14 @@ pub enum Request {
     Copy {
         text: String,
     },
-    /// As [`Request::Sql`], but a number has its own type, as a literal has. It does not take the type that it meets.
+    /// Like [`Request::Sql`], but a numeric parameter keeps its own type, as a literal does. Its type is not inferred from
+    /// the context.
     TypedSql {
         text: String,
         params: Vec<Value>,
     },
-    /// The tables that the client was generated for, as JSON. Later requests fail with 55N02 while they do not fit.
+    /// Declares, as JSON, the table definitions that the client's code was generated for. Later requests fail with 55N02
+    /// while the actual tables do not match.
     ExpectSchema {
         schema: String,
     },
@@ -154,13 +156,13 @@ pub enum Request {
     Ping,
     /// Begins a transaction: the requests that follow on the connection are part of it.
     Begin,
-    /// Ends it. Fails with 25P02 when one of its requests has failed; it is rolled back then.
+    /// Commits the transaction. If one of its requests has failed, it is rolled back and this request fails with 25P02.
     Commit,
     Rollback,
 }
 
-/// A set query: one collection, a Boolean of predicates, an order, a limit, columns or a count.
-/// The same plan that SQL over one collection becomes.
+/// A query on one collection: a Boolean combination of predicates, an order, a limit, and columns or a count. A SQL query
+/// on one collection gets the same plan.
 #[derive(Clone, PartialEq, Debug)]
 pub struct SetQuery {
     pub collection: String,
@@ -177,7 +179,7 @@ pub struct SetQuery {
     pub options: SearchOptions,
 }
 
-/// A predicate of a set query, with SQL's three values.
+/// A predicate of a set query, with SQL's three-valued logic.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Term {
     /// A comparison (`=`, `<>`, `<`, `<=`, `>`, `>=`, `in`, `between`, `is null`) or a function
@@ -210,12 +212,12 @@ pub enum Order {
         name: String,
         descending: bool,
     },
-    /// By a ranker, best first: a distance operator (`<=>`) or `bm25_score`.
+    /// Orders by a ranking function, best first: a distance operator (`<=>`) or `bm25_score`.
     Rank {
         name: String,
         arguments: Vec<Argument>,
     },
-    /// By several rankers, best first.
+    /// Orders by the fusion of several rankings, best first.
     Fusion(Fusion),
 }
 
@@ -363,7 +365,7 @@ impl Request {
         w.finish()
     }
 
-    /// The same as [`Request::Sql`] with copies of the values.
+    /// Encodes a [`Request::Sql`] from borrowed text and parameters, without copying them into a request first.
     pub fn write_sql(w: &mut Writer, text: &str, params: &[Value]) {
         w.u8(0);
         w.text(text);
@@ -432,7 +434,7 @@ impl Request {
         }
     }
 
-    /// Fails with 08P01, or with the SQLSTATE of a value that is out of range.
+    /// Decodes a request. Fails with 08P01 if it is malformed, or with the SQLSTATE of a value that is out of range.
     pub fn decode(payload: &[u8]) -> Result<Request> {
         Request::decode_counting(payload).map(|(request, _)| request)
     }

@@ -36,19 +36,20 @@ pub const MAGIC: u32 = u32::from_le_bytes(*b"NDB1");
 pub const ALPN: &[u8] = b"ndb";
 /// The version spoken by this build.
 pub const VERSION: u16 = 7;
-/// From this version on there are [`Request::TypedSql`] and the requests about the schema.
+/// The first protocol version with [`Request::TypedSql`] and the schema requests.
 pub const SCHEMA_VERSION: u16 = 7;
-/// From this version on there is [`Request::Copy`], and a ping reports the state of the transaction.
+/// The first protocol version with [`Request::Copy`], and in which a ping reports the transaction state.
 pub const COPY_VERSION: u16 = 6;
-/// From this version on there is the request [`Fetch`].
+/// The first protocol version with the request [`Fetch`].
 pub const FETCH_VERSION: u16 = 5;
-/// From this version on a set query can have a [`Fusion`] and [`SearchOptions`].
+/// The first protocol version in which a set query can have a [`Fusion`] and [`SearchOptions`].
 pub const SEARCH_VERSION: u16 = 4;
-/// From this version on clients get notices.
+/// The first protocol version in which clients receive notices.
 pub const NOTICE_VERSION: u16 = 3;
-/// From this version on clients say who they are.
+/// The first protocol version in which clients log in.
 pub const LOGIN_VERSION: u16 = 2;
-/// The command tag of a ping in a transaction, and in one that has failed. Otherwise it is empty.
+/// The command tag in the reply to a ping inside a transaction. In a failed transaction the tag is
+/// [`IN_FAILED_TRANSACTION`], and outside of a transaction it is empty.
 pub const IN_TRANSACTION: &str = "IN TRANSACTION";
 pub const IN_FAILED_TRANSACTION: &str = "IN FAILED TRANSACTION";
 /// Bytes of a frame's header.
@@ -56,19 +57,20 @@ pub const HEADER_BYTES: usize = 16;
 /// Longest payload, bytes.
 pub const PAYLOAD_BYTES_MAX: usize = crate::limits::MESSAGE_BYTES_MAX;
 
-/// What a frame's payload is.
+/// The kind of message in a frame's payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Kind {
-    /// Both ways, once: [`Hello`].
+    /// A [`Hello`], which each side sends once.
     Hello = 1,
     /// To the server: [`Request`].
     Request = 2,
-    /// To the server, without payload: drop the work of the request with this number.
+    /// Sent to the server, without a payload: cancels the request that has this frame's number.
     Cancel = 3,
     /// To the server: [`Login`]; to the client: [`Challenge`].
     Login = 4,
-    /// Both ways: a piece of the data of a [`Request::Copy`], cut anywhere. An empty one ends the client's data.
+    /// A chunk of the data of a [`Request::Copy`], in either direction. Chunks may be split anywhere. An empty chunk ends
+    /// the client's data.
     Data = 5,
     /// To the client: a piece of an Arrow IPC stream.
     Rows = 16,
@@ -134,7 +136,7 @@ impl Header {
         })
     }
 
-    /// Checks the payload that followed. Fails with 08P01.
+    /// Checks a payload against the length and the checksum in this header. Fails with 08P01.
     pub fn check(&self, payload: &[u8]) -> Result<()> {
         if payload.len() != self.length || checksum(self.request, self.kind, payload) != self.crc {
             return Err(violation("a frame's checksum does not match"));
@@ -158,7 +160,7 @@ pub fn frame(request: u32, kind: Kind, payload: &[u8]) -> Result<Vec<u8>> {
     seal(request, kind, out)
 }
 
-/// A whole frame whose payload is written in its place.
+/// Builds a complete frame. `write` encodes the payload directly into the frame's buffer.
 pub fn frame_of(request: u32, kind: Kind, write: impl FnOnce(&mut Writer)) -> Result<Vec<u8>> {
     let mut writer = Writer(vec![0; HEADER_BYTES]);
     write(&mut writer);

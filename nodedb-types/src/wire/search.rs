@@ -24,18 +24,18 @@ pub struct Ranking {
     pub weight: f64,
 }
 
-/// What a set query asks for beside its rows.
+/// The optional extras of a set query: computed columns, the search accuracy and `EXPLAIN WHY`.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct SearchOptions {
-    /// More columns with their names. They stand before the score.
+    /// Additional computed columns with their names. They come before the score column.
     pub computed: Vec<(String, Computed)>,
-    /// Overrides the session's settings for this request.
+    /// The accuracy of a vector search. It overrides the session's settings for this request.
     pub accuracy: Option<Accuracy>,
-    /// The values of a primary key. The answer is that of `EXPLAIN WHY` for this row.
+    /// The primary key values of a row. If set, the reply is the output of `EXPLAIN WHY` for that row.
     pub why: Option<Vec<Value>>,
 }
 
-/// A column that the table does not have.
+/// A computed column in the result of a set query.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Computed {
     /// A function of the row, such as `highlight`.
@@ -52,9 +52,9 @@ pub enum Computed {
 /// How exact a nearest-neighbour search is.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Accuracy {
-    /// As `vector_recall`.
+    /// A target recall, like the setting `vector_recall`.
     Recall(f64),
-    /// As `hnsw.ef_search`.
+    /// The size of the HNSW candidate list, like the setting `hnsw.ef_search`.
     EfSearch(u32),
 }
 

@@ -29,7 +29,7 @@ fn is_scalar(value: &Json) -> bool {
     !matches!(value, Json::Array(_) | Json::Object(_))
 }
 
-/// The key of a scalar at the top, given as canonical text.
+/// Returns the index key of a top-level scalar, which is given as canonical JSON text.
 pub(super) fn element(maker: Maker, text: &str) -> Result<Key> {
     let mut bytes = Vec::new();
     order::encode(text, &mut bytes)?;
@@ -60,7 +60,7 @@ fn add_leaves(maker: Maker, place: Place, value: &Json, keys: &mut Vec<Key>) {
     }
 }
 
-/// A document has all the keys of those that it contains.
+/// Appends the index keys of a JSON document. They include all keys of every document that it contains.
 pub(super) fn add_keys(maker: Maker, text: &str, keys: &mut Vec<Key>) -> Result<()> {
     let is_large = text.len() > INVERTED_BYTES_MAX;
     if is_large {
@@ -89,7 +89,7 @@ pub(super) fn add_keys(maker: Maker, text: &str, keys: &mut Vec<Key>) -> Result<
     Ok(())
 }
 
-/// What a document needs for `document operator value` to be true.
+/// Returns the keys that a document must have for `document operator value` to be true.
 pub(super) fn needed(maker: Maker, operator: &str, value: &Value) -> Option<Keys> {
     let has_key = |key: &Value| {
         let Value::Text(key) = key else { return None };

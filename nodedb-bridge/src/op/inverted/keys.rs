@@ -8,16 +8,16 @@ const PAYLOAD_BYTES_MAX: usize = 200;
 
 pub type Key = Vec<u8>;
 
-/// What the payload of a key is.
+/// The kind of payload in an index key.
 #[derive(Clone, Copy)]
 pub(super) enum Tag {
-    /// None: the value was too large to be taken apart.
+    /// The key has no payload, because the value was too large to be split into keys.
     TooLarge,
     /// A lexeme, a trigram, or a key at the top of a JSON object.
     Word,
-    /// The key form of a value or an element.
+    /// The key encoding of a whole value or of an element.
     Whole,
-    /// The hash of a long one.
+    /// The hash of a value or element whose key encoding is too long.
     Hashed,
     /// The hash of a scalar in a JSON document and of the keys that lead to it.
     Leaf,
@@ -57,13 +57,13 @@ impl Maker {
     }
 }
 
-/// A condition on the keys of a row. Where one is optional, `None` is true for all rows.
+/// A condition on the index keys of a row. In an `Option<Keys>`, `None` means true for all rows.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Keys {
     One(Key),
-    /// A key that begins like this and goes on with UTF-8.
+    /// The row has a key that starts with this prefix and continues with UTF-8 text.
     Prefix(Key),
-    /// At least so many of the parts, and at least one.
+    /// At least this many of the subconditions hold. The number is at least 1.
     AtLeast(usize, Vec<Keys>),
 }
 
@@ -121,7 +121,7 @@ impl Keys {
         Keys::at_least(least.saturating_sub(count - kept.len()), kept)
     }
 
-    /// `keys`: those of a row, ascending.
+    /// Whether a row satisfies the condition. `keys` are the row's keys in ascending order.
     pub fn holds(&self, keys: &[Key]) -> bool {
         match self {
             Keys::One(key) => keys.binary_search(key).is_ok(),

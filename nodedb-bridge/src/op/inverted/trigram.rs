@@ -69,7 +69,8 @@ pub(super) fn keys(maker: Maker, text: &str) -> impl Iterator<Item = Key> {
     distinct(maker, trigrams(text))
 }
 
-/// What a text needs for `text operator operand` to be true. `rest`: the escape character, or the threshold.
+/// Returns the trigram keys that a text must have for `text operator operand` to be true. `rest` holds the escape character
+/// or the similarity threshold.
 pub(super) fn needed(
     maker: Maker,
     operator: &str,

@@ -89,9 +89,9 @@ pub struct Analyzer {
     phrase_group_of: HashMap<Vec<String>, usize>,
     /// What an occurrence in each column adds to a frequency. Empty without boosts.
     boosts: Vec<u32>,
-    /// The frequency of one occurrence with a boost of 1.
+    /// The amount that one occurrence adds to a token's frequency, in a column with a boost of 1.
     pub frequency_unit: u32,
-    /// Columns of the index.
+    /// The number of columns in the index.
     pub columns: u32,
 }
 
@@ -112,12 +112,13 @@ impl Analyzer {
         Analyzer::new(&index.options, index.columns.len() as u32)
     }
 
-    /// The analyzer with this name and no other option, for documents of so many columns.
+    /// Creates the analyzer with this name and default options, for documents with `columns` columns.
     pub fn named(name: &str, columns: u32) -> Result<Analyzer> {
         Analyzer::new(&[("analyzer".to_owned(), name.to_owned())], columns)
     }
 
-    /// Fails with 22023 for invalid options, and with 54000 for a list that is too long.
+    /// Creates an analyzer from index options. Fails with 22023 for invalid options, and with 54000 for a list that is too
+    /// long.
     pub fn new(options: &[(String, String)], columns: u32) -> Result<Analyzer> {
         check_options(options)?;
         let option = |name: &str| {
@@ -249,7 +250,7 @@ impl Analyzer {
         stems
     }
 
-    /// The synonyms that a word or phrase of a query stands for, if one of them has several words.
+    /// Returns the synonyms of a query word or phrase, if at least one of them has several words.
     pub(super) fn alternatives(&self, text: &str) -> Option<&[Box<str>]> {
         if self.phrase_groups.is_empty() || text.len() > 2 * SYNONYM_BYTES_MAX {
             return None;
@@ -288,7 +289,7 @@ impl Analyzer {
         !self.boosts.is_empty()
     }
 
-    /// What an occurrence at a position of a document adds to its token's frequency.
+    /// Returns the amount that an occurrence at `position` in a document adds to its token's frequency.
     #[inline]
     pub fn weight(&self, position: u32) -> u32 {
         match self.has_boosts() {
@@ -297,7 +298,7 @@ impl Analyzer {
         }
     }
 
-    /// Shows the tokens of a text, without the stop words.
+    /// Calls `see` for each token of a text, except for stop words.
     pub fn each_token(&self, text: &str, mut see: impl FnMut(&Token<'_>)) {
         let mut tokenizer = Tokenizer::default();
         while let Some(token) = tokenizer.next(text, self) {
@@ -360,12 +361,12 @@ pub struct Tokenizer {
 }
 
 impl Tokenizer {
-    /// Gets ready for another text, after the end of one.
+    /// Resets the tokenizer for a new text. Call it after the previous text has ended.
     pub fn restart(&mut self) {
         (self.cursor, self.position) = (Cursor::default(), 0);
     }
 
-    /// Bytes read.
+    /// The number of bytes of the text that have been read.
     pub fn at(&self) -> usize {
         self.cursor.at()
     }
@@ -437,9 +438,8 @@ impl Tokenizer {
     }
 }
 
-/// Positions of tokens in a document. Those of its n columns are interleaved: the token at p of
-/// column c stands at p · n + c. So no phrase reaches from one column into another, and a position
-/// tells its column.
+/// Assigns positions to the tokens of a document. The positions of its n columns are interleaved: token p of column c gets
+/// position p · n + c. So a phrase cannot span two columns, and a position identifies its column.
 #[derive(Clone, Copy, Debug)]
 pub struct Positions {
     column: u32,
@@ -447,7 +447,7 @@ pub struct Positions {
 }
 
 impl Positions {
-    /// Begins with the first of so many columns.
+    /// Starts at the first column of a document with `columns` columns.
     pub fn new(columns: u32) -> Positions {
         Positions { column: 0, columns }
     }

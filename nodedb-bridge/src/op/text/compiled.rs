@@ -35,18 +35,18 @@ pub enum Term {
     Fuzzy(Box<Fuzzy>),
 }
 
-/// A term's part in the score.
+/// A query term that contributes to the score.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Scored {
     pub term: usize,
     /// Only the occurrences in this column count.
     pub column: Option<u32>,
-    /// The sum of its boosts, which are 1 unless the query gives them.
+    /// The sum of the term's boosts. A boost is 1 unless the query sets it.
     pub weight: f64,
 }
 
 impl Scored {
-    /// Its frequency in a document in which the term has these positions.
+    /// Returns the term's frequency in a document, given its positions there.
     pub fn frequency(&self, positions: &[u32], analyzer: &Analyzer) -> u32 {
         let counts = |at: &&u32| {
             self.column
@@ -57,26 +57,26 @@ impl Scored {
     }
 }
 
-/// What has a set of its own.
+/// A leaf of a compiled text query, which evaluates to its own set of rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leaf {
     Term(usize),
     Phrase(usize),
 }
 
-/// Words in a row, or in a certain column.
+/// A sequence of adjacent words, or words that must occur in a certain column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Phrase {
-    /// One or more: how far each stands behind the first, and its term.
+    /// The words of the phrase, at least one. Each is a pair of its offset from the first word and its term.
     pub words: Vec<(u32, usize)>,
-    /// The column they must stand in, and how many there are.
+    /// The column in which the words must occur, and the number of columns in the index.
     pub column: Option<(u32, u32)>,
     /// How far the words may be out of place: see [`super::slop`].
     pub slop: u32,
 }
 
 impl Phrase {
-    /// The positions at which it begins without slop.
+    /// Returns the positions at which the phrase starts in a document, without allowing for slop.
     pub(super) fn starts(&self, found: &Occurrences) -> Vec<u32> {
         let mut starts = found.positions[self.words[0].1].clone();
         self.keep_starts(&mut starts);
@@ -104,21 +104,21 @@ pub enum Node {
     Not(Box<Node>),
 }
 
-/// One step of putting sets together on a stack.
+/// One instruction of the stack machine that combines the row sets of a text query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Pushes no rows.
+    /// Pushes the empty set.
     Nothing,
     /// Pushes the leaf's rows.
     Leaf(Leaf),
-    /// Keeps of the top what is in the leaf's rows.
+    /// Intersects the set on top of the stack with the leaf's rows.
     AndLeaf(Leaf),
-    /// Puts the two on top together.
+    /// Replaces the top two sets with their intersection.
     And,
     Or,
-    /// The documents that are not on top.
+    /// Replaces the set on top of the stack with its complement.
     Not,
-    /// Goes on at a later step when the top is empty.
+    /// Jumps to a later step if the set on top of the stack is empty.
     SkipIfEmpty(usize),
 }
 
@@ -128,18 +128,18 @@ pub struct Compiled {
     pub phrases: Vec<Phrase>,
     pub node: Node,
     pub steps: Vec<Step>,
-    /// Terms that score, ascending. Scores are added in this order.
+    /// The terms that contribute to the score, in ascending order. Their scores are added in this order.
     pub scored: Vec<Scored>,
-    /// Columns of the index.
+    /// The number of columns in the index.
     pub columns: u32,
     /// First bytes of the terms, ascending, each with the term; terms that any token may meet
     /// come first.
     first: Vec<(Option<u8>, usize)>,
 }
 
-/// Where the terms stand in one document.
+/// The positions of a query's terms in one document.
 pub struct Occurrences {
-    /// By term, ascending.
+    /// The positions of each term, in ascending order.
     pub positions: Vec<Vec<u32>>,
     pub length: u32,
 }
@@ -376,7 +376,7 @@ fn too_complex(message: impl Into<String>) -> Failure {
 }
 
 impl Compiled {
-    /// Fails with 54001 for a query that is too large, and with 0A000 for one that the analyzer cannot answer.
+    /// Compiles a text query. Fails with 54001 if it is too large, and with 0A000 if the analyzer cannot answer it.
     pub fn new(query: &Query, analyzer: &Analyzer) -> Result<Compiled> {
         let mut compiler = Compiler {
             analyzer,
@@ -424,7 +424,7 @@ impl Compiled {
         })
     }
 
-    /// Reads a row's columns, empty ones for NULL.
+    /// Tokenizes the columns of a row and returns the positions of the query's terms. Pass an empty string for NULL.
     pub fn occurrences(&self, columns: &[&str], analyzer: &Analyzer) -> Occurrences {
         let mut found = Occurrences {
             positions: vec![Vec::new(); self.terms.len()],
@@ -473,7 +473,7 @@ impl Compiled {
         }
     }
 
-    /// The query's value for a document.
+    /// Whether the query matches a document with these occurrences.
     pub fn holds(&self, found: &Occurrences) -> bool {
         self.node_holds(&self.node, found)
     }
@@ -515,7 +515,7 @@ impl Term {
     }
 }
 
-/// Keeps the starts that have a position `offset` behind them. All lists are ascending.
+/// Keeps each `start` for which `positions` contains `start + offset`. Both lists are in ascending order.
 pub fn keep_followed(starts: &mut Vec<u32>, offset: u32, positions: &[u32]) {
     let mut at = 0;
     starts.retain(|start| {

@@ -7,7 +7,7 @@
 
 use super::words::TOKEN_BYTES_MAX;
 
-/// With more edits nearly all short words match.
+/// The maximum edit distance of a fuzzy word. With more edits, nearly all short words would match.
 pub const EDITS_MAX: u32 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,7 +15,7 @@ pub struct Fuzzy {
     /// At most [`TOKEN_BYTES_MAX`].
     word: Vec<char>,
     edits: u8,
-    /// The word's stem. Its tokens match as well, so a fuzzy word finds all that the plain word does.
+    /// The word's stem. Tokens with this stem also match, so a fuzzy word finds everything that the plain word finds.
     pub stem: Box<str>,
 }
 
@@ -33,8 +33,8 @@ impl Fuzzy {
         self.compare(token) == Ok(true)
     }
 
-    /// Whether the token is within the distance. Sets `next` to a text above the token, such that no
-    /// token between the two is.
+    /// Returns whether the token is within the edit distance. Sets `next` to a greater string that a sorted scan can skip
+    /// to, because no token between the two matches.
     pub fn step(&self, token: &str, next: &mut String) -> bool {
         let compared = self.compare(token);
         next.clear();

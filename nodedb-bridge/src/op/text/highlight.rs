@@ -43,7 +43,7 @@ struct Word {
 }
 
 impl Highlighter {
-    /// Fails as [`Compiled::new`] does.
+    /// Creates a highlighter for a query. Fails as [`Compiled::new`] does.
     pub fn new(
         query: &Query,
         analyzer: Rc<Analyzer>,
@@ -61,7 +61,7 @@ impl Highlighter {
         })
     }
 
-    /// The whole text, or the `words_max` words in a row with the most different marked terms.
+    /// Returns the whole text, or the window of `words_max` consecutive words that has the most distinct marked terms.
     pub fn fragment<'a>(&self, text: &'a str, words_max: Option<usize>) -> Fragment<'a> {
         let words = self.words(text);
         let shown = match words_max {
@@ -168,7 +168,7 @@ fn best_window(words: &[Word], count: usize) -> Range<usize> {
 }
 
 impl Fragment<'_> {
-    /// At least the length of [`Fragment::marked`], bytes.
+    /// An upper bound for the length of [`Fragment::marked`], in bytes.
     pub fn marked_bytes(&self, start: &str, stop: &str) -> usize {
         self.range.len() + self.marks.len() * (start.len() + stop.len()) + 2 * ELLIPSIS.len()
     }

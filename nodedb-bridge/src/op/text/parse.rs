@@ -39,10 +39,10 @@ enum Token {
     Leaf(Query),
 }
 
-/// Reads a query with operators. `columns` are the names that may stand before `:`.
+/// Parses a query with operators. `columns` are the column names that may precede `:`.
 ///
-/// Of a very long text the first [`TERMS_MAX`] terms count. Where that could lose rows, as the text
-/// has OR or NOT, it fails with 54001; so does one that is nested too deeply.
+/// Only the first [`TERMS_MAX`] terms of a very long text are used. If such a text has OR or NOT, that could lose rows, so
+/// it fails with 54001. A query that is nested too deeply also fails with 54001.
 pub fn parse(text: &str, columns: &[&str]) -> Result<Query> {
     let mut lexer = Lexer::new(text);
     let mut tokens = Vec::new();
@@ -93,7 +93,7 @@ pub fn parse(text: &str, columns: &[&str]) -> Result<Query> {
     Ok(query.map_or(Query::Or(Vec::new()), |(query, _)| query))
 }
 
-/// Reads a query as web search engines do. Of a very long text the first [`TERMS_MAX`] terms count.
+/// Parses a query in the syntax of web search engines. Only the first [`TERMS_MAX`] terms of a very long text are used.
 pub fn parse_web(text: &str) -> Query {
     let mut lexer = Lexer::new(text);
     let mut terms: Vec<Vec<Query>> = Vec::new();

@@ -57,7 +57,7 @@ impl SlopSearch {
         });
     }
 
-    /// Whether there is a match, if one more pass over the words decides that.
+    /// Makes one pass over the words. Returns whether there is a match, or `None` if another pass is needed.
     pub fn step(&mut self) -> Option<bool> {
         for at in 0..self.words.len() {
             let repeated = self.words[at].repeats.map(|other| &self.words[other]);
@@ -87,7 +87,7 @@ impl SlopSearch {
         }
     }
 
-    /// Shows the positions of the match that was found, and moves behind it.
+    /// Calls `see` with each position of the match that was found, and advances past the match.
     pub fn take_match(&mut self, mut see: impl FnMut(u32)) {
         let mut least = i64::MAX;
         for word in &self.words {

@@ -22,8 +22,8 @@ use unicode_normalization::char::{
 use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Longest token that is kept as it is, bytes in lower case. With the hash behind it a longer one
-/// has a length of one byte in snapshots.
+/// The maximum length of a token that is stored unchanged, in bytes after lowercasing. A longer token is truncated and gets
+/// a hash appended, so that its length still fits into one byte in index snapshots.
 pub const TOKEN_BYTES_MAX: usize = 200;
 /// A hash and the sign before it, which is in no word.
 const HASH_BYTES: usize = 1 + 16;
@@ -39,31 +39,32 @@ const _: () = assert!(2 * 4 * (1 + MARKS_MAX) <= u8::MAX as usize);
 /// A token of a text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token<'a> {
-    /// Among the tokens of the text.
+    /// The token's position among the tokens of the text.
     pub position: u32,
     pub text: &'a str,
     pub kind: Kind,
-    /// Where the text has its word, bytes.
+    /// The byte range of the token's word in the text.
     pub span: Range<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Word,
-    /// Two neighbours in a run of characters without spaces.
+    /// A bigram: two adjacent characters of a script that is written without spaces.
     Pair,
-    /// The last character of such a run.
+    /// The last character of a run in a script that is written without spaces.
     Last,
     /// A stop word. It has a position, but is not indexed.
     Stop,
     /// An n-gram of a word.
     Gram,
-    /// An end of a word that is shorter than an n-gram.
+    /// A suffix of a word that is shorter than an n-gram.
     Suffix,
 }
 
 impl<'a> Token<'a> {
-    /// What all tokens of words that begin with this one begin with.
+    /// Returns the prefix to search for when this token is used as a prefix. That is its text, without the hash that ends
+    /// an overlong word.
     pub fn beginning(&self) -> &'a str {
         match self.text.len() > TOKEN_BYTES_MAX && self.kind == Kind::Word {
             true => &self.text[..self.text.len() - HASH_BYTES],
@@ -72,14 +73,14 @@ impl<'a> Token<'a> {
     }
 }
 
-/// Where reading of a text stands.
+/// The tokenizer's read position in a text.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cursor {
     at: usize,
 }
 
 impl Cursor {
-    /// Bytes read.
+    /// The number of bytes of the text that have been read.
     pub fn at(&self) -> usize {
         self.at
     }
@@ -101,8 +102,8 @@ impl Cursor {
         })
     }
 
-    /// Reads the whole text as one word, without the spaces around it. What it has beyond
-    /// [`WORD_BYTES_MAX`] is only hashed, so case matters there.
+    /// Reads the whole text as one word, without the surrounding spaces. The part beyond [`WORD_BYTES_MAX`] is only hashed,
+    /// so it is case-sensitive.
     pub(super) fn read_all(
         &mut self,
         text: &str,
@@ -185,8 +186,8 @@ fn push_hash(hash: u64, word: &mut String) {
     written.expect("a string takes all that is written");
 }
 
-/// A word in lower case without the accents of its Latin and Greek letters, and with е for ё. The marks of
-/// other scripts stay, because they are vowels or make other letters.
+/// Removes the accents from the Latin and Greek letters of a lowercase word, and replaces ё with е. The marks of other
+/// scripts are kept, because they are vowels or form different letters.
 pub(super) fn without_accents(word: &str) -> String {
     let mut plain = String::with_capacity(word.len());
     let mut is_folded = false;

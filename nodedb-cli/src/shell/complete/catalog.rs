@@ -78,7 +78,7 @@ impl Catalog {
         Some(rows.iter().map(texts).collect())
     }
 
-    /// In `schema`, or else in the search path.
+    /// Returns the names of one kind of object in `schema`, or in the search path if that is `None`.
     pub(super) fn names(&mut self, kind: Names, schema: Option<&str>) -> Vec<String> {
         let within = |column: &str| {
             let schema = schema.map_or("ANY (current_schemas(true))".to_owned(), literal);

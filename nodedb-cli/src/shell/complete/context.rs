@@ -13,19 +13,19 @@ use crate::split::{self, Kind, Token};
 pub struct Relation {
     pub schema: Option<String>,
     pub name: String,
-    /// Its name, unless it has an alias.
+    /// The relation's alias, or its name if it has no alias.
     pub alias: String,
 }
 
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Wanted {
-    /// In the case that the user types.
+    /// Keywords, which are offered in the letter case that the user types.
     Keywords(Vec<String>),
-    /// As they are.
+    /// Words that are offered unchanged.
     Words(Vec<String>),
     /// Names that the statement itself defines.
     Aliases(Vec<String>),
-    /// In a schema, or else in the search path.
+    /// Names of catalog objects in the given schema, or else in the search path.
     Names(Names, Option<String>),
     /// Functions, with an opening parenthesis.
     Calls(Option<String>),
@@ -70,7 +70,7 @@ const CLAUSES: &[&str] = &[
     "truncate",
 ];
 
-/// Where the word at the cursor begins, and what may replace it, in the order of the menu.
+/// Returns the start of the word at the cursor, and the kinds of completion for it in menu order.
 pub(super) fn at(text: &str, cursor: usize) -> (usize, Vec<Wanted>) {
     let mut begin = 0;
     // Skips the statements and commands that end before the cursor.

@@ -3,15 +3,15 @@
 
 use nodedb_server::STATEMENTS;
 
-/// What may follow a complete expression or a table, the frequent ones first.
+/// The keywords that may follow a complete expression or a table, most frequent first.
 pub(super) const AFTER_OPERAND: &str = "from where and or as order group having limit offset join left right inner \
     full cross lateral natural on using union intersect except returning set values select in is not like ilike between \
     asc desc nulls then when else end over filter partition window for with default primary references unique check \
     add alter drop rename owner to cascade collate conflict do generated";
-/// What may begin an expression.
+/// The keywords that may begin an expression.
 pub(super) const BEFORE_OPERAND: &str = "select distinct case when not null true false exists array interval \
     current_date current_timestamp current_user default all any";
-/// Keywords that need one of few others after them.
+/// Keywords that have only a few possible successors, each with those successors.
 #[rustfmt::skip]
 pub(super) const PAIRS: &[(&str, &str)] = &[
     ("order", "by"), ("group", "by"), ("partition", "by of"), ("primary", "key"), ("foreign", "key"),
@@ -32,7 +32,7 @@ pub(super) const OPERATOR_CLASSES: &str = "vector_cosine_ops vector_l2_ops vecto
     jsonb_path_ops asc desc";
 pub(super) const ENGINES: &str = "document_strict document kv columnar timeseries";
 
-/// The options after `WITH (`, by a word of the statement. The first row that matches counts.
+/// The options to offer after `WITH (`, keyed by a word of the statement. The first matching row is used.
 #[rustfmt::skip]
 pub(super) const OPTIONS: &[(&str, &str)] = &[
     ("copy", "format header delimiter null quote escape encoding force_null force_not_null force_quote"),

@@ -23,7 +23,7 @@ use values::{Kind, candidates};
 
 const MAGIC: &[u8; 16] = b"SQLite format 3\0";
 
-/// Whether a file begins as SQLite's do. A pipe is not read.
+/// Whether a file begins with SQLite's header. A pipe is not read.
 pub(super) fn is_database(path: &Path) -> bool {
     let mut start = [0; MAGIC.len()];
     let read = |mut file: std::fs::File| file.read_exact(&mut start);

@@ -112,7 +112,7 @@ fn unquoted(sql: &str, quote: char) -> (String, usize) {
     (text, sql.len())
 }
 
-/// What is within the first pair of parentheses.
+/// Returns the tokens inside the first pair of parentheses.
 pub(super) fn enclosed(tokens: &[Token]) -> &[Token] {
     let start = tokens
         .iter()
@@ -136,7 +136,7 @@ pub(super) fn items(tokens: &[Token]) -> Vec<&[Token]> {
     tokens.split(is_comma).collect()
 }
 
-/// The first part of a definition that the target may accept, and compute differently than SQLite.
+/// Returns the first part of a definition that the target may accept but evaluate differently from SQLite.
 pub(super) fn difference(tokens: &[Token]) -> Option<String> {
     let is_positive = |part: &[Token]| matches!(part, [Token::Other(number)] if number.parse().is_ok_and(|n: f64| n > 0.0));
     let is_any = |token: &Token, all: &[&str]| all.iter().any(|own| token.is(own));
@@ -179,7 +179,7 @@ pub(super) fn difference(tokens: &[Token]) -> Option<String> {
     })
 }
 
-/// The names that objects have in the target, by their names in lower case. SQLite ignores case even within quotes.
+/// Maps the lowercase names of SQLite objects to their names in the target. SQLite ignores case even within quotes.
 #[derive(Clone, Default)]
 pub(super) struct Names(HashMap<String, String>);
 
@@ -205,7 +205,7 @@ impl Names {
         self.0.get(&name.to_lowercase())
     }
 
-    /// Adds those of `others` that are not here.
+    /// Adds the names from `others` that are missing in this map.
     pub fn complete(&mut self, others: &Names) {
         for (lower, spelled) in &others.0 {
             self.0
@@ -214,12 +214,13 @@ impl Names {
         }
     }
 
-    /// The text of an expression over these columns, for the target.
+    /// Translates an expression over these columns to the target's SQL.
     pub fn translate(&self, tokens: &[Token]) -> String {
         self.translate_query(&Names::default(), tokens)
     }
 
-    /// The same for a statement that names tables too. Its place tells a table from a column of the same name.
+    /// Translates a statement that names both tables and columns to the target's SQL. If a table and a column have the same
+    /// name, the position of the name decides which is meant.
     pub fn translate_query(&self, tables: &Names, tokens: &[Token]) -> String {
         let find = |at: usize, name: &str| {
             let before = at.checked_sub(1).map(|at| &tokens[at]);

@@ -49,7 +49,8 @@ const DECLARED: [(&[&str], &[Kind]); 11] = {
     ]
 };
 
-/// The candidates for a declared type, and whether it suggests the first one. The last holds every value.
+/// Returns the candidate target types for a declared SQLite type, and whether the declaration suggests the first one. The
+/// last candidate can hold every value.
 pub(super) fn candidates(declared: &str) -> (Vec<Kind>, bool) {
     let declared = declared.to_ascii_uppercase();
     let known = DECLARED
@@ -70,7 +71,7 @@ impl Kind {
         }
     }
 
-    /// Whether a value of this type can stand for the value.
+    /// Whether this target type can represent the SQLite value.
     pub fn holds(self, value: ValueRef<'_>) -> bool {
         match (value, self) {
             (ValueRef::Null, _) | (_, Kind::Bytea) => true,
@@ -115,7 +116,7 @@ impl Kind {
         }
     }
 
-    /// Appends a value that it holds, in the text format of `COPY`.
+    /// Appends a value in the text format of `COPY`. This type must be able to hold the value.
     pub fn write(self, value: ValueRef<'_>, out: &mut Vec<u8>) -> std::io::Result<()> {
         let mut number = String::new();
         let bytes = match value {

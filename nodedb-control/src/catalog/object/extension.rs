@@ -21,7 +21,7 @@ pub(super) fn header(extension: &Extension) -> Header<'_> {
     }
 }
 
-/// Adds the extension's members to `definition`. It has no source.
+/// Adds the extension's fields to the JSON `definition`. Returns an empty string, because an extension has no source text.
 pub(super) fn encode(extension: &Extension, definition: &mut Map<String, Json>) -> &'static str {
     definition.insert("comment".to_owned(), json!(extension.comment));
     definition.insert("dropped".to_owned(), json!(extension.is_dropped));

@@ -41,7 +41,7 @@ use super::system::{corrupt, json_of, jsonb, text};
 use super::webhook::Webhook;
 use super::{Snapshot, access};
 
-/// Each kind has its own set of names in a schema.
+/// The kind of a catalog object. Each kind has its own namespace within a schema.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
     /// An enum, a composite type or a domain.
@@ -88,7 +88,7 @@ impl Kind {
         }
     }
 
-    /// Whether its name is qualified with a schema.
+    /// Whether the names of objects of this kind are qualified with a schema.
     pub fn has_schema(self) -> bool {
         !matches!(
             self,
@@ -96,7 +96,7 @@ impl Kind {
         )
     }
 
-    /// What cannot stay when the object of this name is dropped.
+    /// Returns the objects and parts that depend on the object `name`, and so cannot remain when it is dropped.
     pub(super) fn dependents(self, catalog: &Snapshot, name: &RelationName) -> Vec<Address> {
         match self {
             Kind::Type => super::type_use::dependents(catalog, name),
@@ -113,7 +113,7 @@ impl Kind {
         }
     }
 
-    /// Whether it shares its names with tables, indexes and sequences.
+    /// Whether objects of this kind share a namespace with tables, indexes and sequences.
     pub fn is_relation(self) -> bool {
         match self {
             Kind::Extension | Kind::Model => false,
@@ -128,7 +128,7 @@ pub enum Object {
     Type(Arc<UserType>),
     Extension(Arc<Extension>),
     View(Arc<View>),
-    /// With its [`Routine::key`].
+    /// A function or a procedure, with its [`Routine::key`].
     Routine(RelationName, Arc<Routine>),
     Schedule(Arc<Schedule>),
     Group(Arc<Group>),
@@ -137,7 +137,7 @@ pub enum Object {
     Model(Arc<Model>),
 }
 
-/// What every kind of object has.
+/// The fields that all kinds of catalog object have.
 pub struct Header<'a> {
     pub kind: Kind,
     pub id: CollectionId,
@@ -209,7 +209,7 @@ impl Object {
         }
     }
 
-    /// Its row of `sys.objects`.
+    /// Encodes the object as its row in `sys.objects`.
     pub fn row(&self, database: DatabaseId) -> Result<Vec<Value>> {
         let header = self.header();
         let mut definition = Map::new();

@@ -66,7 +66,7 @@ fn element(stored: &Json) -> Option<Element> {
 }
 
 impl Object {
-    /// A view, or the query of a property graph as one.
+    /// Returns the view if the object is one, or a property graph's query in the form of a view.
     pub fn stored_query(&self) -> Option<&Arc<View>> {
         self.as_view().or(self.as_graph().map(|graph| &graph.view))
     }
@@ -93,7 +93,7 @@ impl Snapshot {
         self.all_objects().filter_map(Object::stored_query)
     }
 
-    /// The node of one of them in the dependency graph.
+    /// Returns the dependency graph's node for the view or property graph that `query` belongs to.
     pub fn address_of_query(&self, query: &View) -> Address {
         let kind = self.graph(&query.name).map_or(Kind::View, |_| Kind::Graph);
         Address::Object(kind, query.name.clone())

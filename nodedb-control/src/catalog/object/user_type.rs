@@ -26,7 +26,7 @@ pub(super) fn header(own: &UserType) -> Header<'_> {
     }
 }
 
-/// Adds the type's members to `definition`. It has no source.
+/// Adds the type's fields to the JSON `definition`. Returns an empty string, because a type has no source text.
 pub(super) fn encode(own: &UserType, definition: &mut Map<String, Json>) -> &'static str {
     let mut put = |name: &str, member: Json| definition.insert(name.to_owned(), member);
     put("comments", comment::json(&own.comments));
@@ -66,7 +66,7 @@ pub(super) fn encode(own: &UserType, definition: &mut Map<String, Json>) -> &'st
     ""
 }
 
-/// The types of its parts are not linked to their definitions yet.
+/// Decodes a stored user-defined type. The types of its parts are not linked to their definitions yet.
 pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
     let (id, definition) = (stored.id, stored.definition);
     let body = if let Some(labels) = definition.get("labels") {

@@ -68,14 +68,14 @@ impl Snapshot {
         self.all_objects().filter_map(Object::as_view)
     }
 
-    /// A view, or the query of a materialized view or a property graph as one.
+    /// Looks up a view by name. For a materialized view or a property graph, it returns the query in the form of a view.
     pub fn view_definition(&self, name: &RelationName) -> Option<Arc<View>> {
         let materialized = || self.collection(name)?.defining_view().map(Arc::new);
         let graph = self.graph(name).map(|graph| &graph.view);
         self.view(name).or(graph).cloned().or_else(materialized)
     }
 
-    /// The same for all of them that name a relation.
+    /// Returns the definitions of all views, materialized views and property graphs whose queries name `relation`.
     pub fn views_over(&self, relation: &RelationName) -> Vec<Arc<View>> {
         let materialized = self.all_collections().filter_map(|c| c.defining_view());
         let all = self

@@ -8,7 +8,8 @@ use nodedb_types::{Collection, CollectionId};
 
 use super::Snapshot;
 
-/// Its keys are first ids, which a rewrite keeps. Its values are present ids.
+/// An index of the partitioned tables and their partitions. It maps each table's first id, which survives a rewrite, to its
+/// current id.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Trees {
     partitioned: BTreeMap<CollectionId, CollectionId>,
@@ -27,7 +28,7 @@ impl Trees {
         }
     }
 
-    /// The collection that replaces it in a rewrite may have been added already.
+    /// Removes a table from the partition trees. If a rewrite has already added the table's replacement, that entry stays.
     pub fn remove(&mut self, table: &Collection) {
         if self.partitioned.get(&table.first_id()) == Some(&table.id) {
             self.partitioned.remove(&table.first_id());
@@ -63,7 +64,7 @@ impl Snapshot {
         all.filter_map(|(_, id)| self.collection_by_id(*id))
     }
 
-    /// The same with their own partitions, each after its parent.
+    /// Returns the partitions of a table at all levels, each after its parent.
     pub fn descendants(&self, table: &Collection) -> Vec<&Arc<Collection>> {
         let (mut all, mut at): (Vec<_>, _) = (self.partitions(table).collect(), 0);
         while let Some(next) = all.get(at).copied() {
@@ -73,7 +74,8 @@ impl Snapshot {
         all
     }
 
-    /// All bounds that decide which rows a table takes: its own, those above it, and those beside a default partition.
+    /// Returns all partition bounds that decide which rows a table accepts: its own, those of its ancestors, and those of
+    /// the siblings of a default partition.
     pub fn deciding_bounds(&self, table: &Collection) -> Vec<Bound<Vec<u8>>> {
         let (mut all, mut table) = (Vec::new(), table);
         while let (Some(parent), Some(bound)) = (self.parent(table), table.bound()) {

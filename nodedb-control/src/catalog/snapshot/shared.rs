@@ -12,7 +12,7 @@ use super::Snapshot;
 
 #[derive(Clone, Debug)]
 pub(super) struct Shared {
-    /// Those with a row of their own.
+    /// The roles that have a row in the catalog, by name.
     roles: BTreeMap<Arc<str>, Arc<Role>>,
     role_names: HashMap<RoleId, Arc<str>>,
     databases: BTreeMap<DatabaseId, Arc<Database>>,
@@ -31,7 +31,7 @@ impl Default for Shared {
 }
 
 impl Snapshot {
-    /// The superuser is there before anything is known of it.
+    /// Looks up a role by name. The built-in superuser is found even if it has no catalog row.
     pub fn role(&self, name: &str) -> Option<Arc<Role>> {
         match name {
             OWNER => Some(self.owner()),
@@ -52,8 +52,8 @@ impl Snapshot {
         }
     }
 
-    /// The roles that a role belongs to, itself among them. `inherited`: only those whose rights it has without
-    /// `SET ROLE`.
+    /// Returns a role and all roles that it is a member of. If `inherited` is set, it includes only the roles whose
+    /// privileges apply without `SET ROLE`.
     pub fn roles_of(&self, role: RoleId, inherited: bool) -> Vec<RoleId> {
         let (mut all, mut at) = (vec![role], 0);
         while let Some(id) = all.get(at) {
@@ -73,7 +73,8 @@ impl Snapshot {
         all
     }
 
-    /// What a role may do, by itself and by those that it belongs to. One that is gone has the rights of everybody.
+    /// Returns the authority of a role, including what it inherits through memberships. A dropped role has only the
+    /// privileges of `PUBLIC`.
     pub fn authority(&self, id: RoleId) -> Authority {
         let mut authority = Authority::new(id, self.roles_of(id, true));
         if let Some(role) = self.role_by_id(id) {
@@ -83,7 +84,7 @@ impl Snapshot {
         authority
     }
 
-    /// In the order of their names.
+    /// Returns all roles, sorted by name.
     pub fn all_roles(&self) -> Vec<Arc<Role>> {
         let mut all: Vec<Arc<Role>> = self.shared.roles.values().cloned().collect();
         if !self.shared.roles.contains_key(OWNER) {
@@ -117,7 +118,8 @@ impl Snapshot {
         self.database
     }
 
-    /// Its definition. One that is being created, or was dropped, has no name and accepts no connections.
+    /// Returns the definition of this catalog's database. A database that is being created, or was dropped, has no name and
+    /// accepts no connections.
     pub fn database(&self) -> Arc<Database> {
         self.database_by_id(self.database)
             .cloned()
@@ -133,7 +135,7 @@ impl Snapshot {
         self.shared.databases.get(&id)
     }
 
-    /// Fails with 3D000 if there is none of this name.
+    /// Looks up a database by name. Fails with 3D000 if there is none.
     pub fn database_named(&self, name: &str) -> Result<&Arc<Database>> {
         self.all_databases()
             .find(|known| *known.name == *name)
@@ -171,7 +173,7 @@ impl Snapshot {
         }
     }
 
-    /// The same with the roles and databases of another catalog.
+    /// Returns this snapshot with the roles and the list of databases taken from `other`.
     #[must_use]
     pub fn sharing_with(mut self, other: &Snapshot) -> Snapshot {
         self.shared = other.shared.clone();
@@ -179,7 +181,7 @@ impl Snapshot {
         self
     }
 
-    /// Whether no role and no database has changed between the two.
+    /// Whether this snapshot and `other` share the same version of the roles and the list of databases.
     pub fn shares_with(&self, other: &Snapshot) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared)
     }

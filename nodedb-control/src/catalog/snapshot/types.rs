@@ -36,7 +36,7 @@ impl Snapshot {
         objects.filter_map(Object::as_type)
     }
 
-    /// The type, table or view that the name of a type means, whether there is one or not.
+    /// Resolves a type name to a type, table or view. The object need not exist.
     pub fn type_name(&self, written: &ast::ObjectName) -> Result<RelationName> {
         let (schema, name) = name::relation(written)?;
         self.check_uses(schema.as_deref())?;
@@ -47,7 +47,7 @@ impl Snapshot {
         Ok(self.path.find(schema.as_deref(), &name, exists))
     }
 
-    /// What a declaration names.
+    /// Resolves a type as written in a declaration to its data type, and to its domain if it names one.
     pub fn declared(&self, written: &ast::DataType) -> Result<Declared> {
         declared(written, &mut |name| self.named_type(&self.type_name(name)?))
     }
@@ -62,7 +62,8 @@ impl Snapshot {
         Ok(Some(DataType::Record(row).into()))
     }
 
-    /// The type that a client means by the OID of a type of the catalog. For a domain it is the base type.
+    /// Returns the data type for the OID of a user-defined type that a client has sent. For a domain it returns the base
+    /// type.
     pub fn type_of_oid(&self, given: u32) -> Option<DataType> {
         let id = oid::object_of(given)?;
         let name = self.type_names.get(&id).or_else(|| self.names.get(&id))?;
@@ -73,7 +74,8 @@ impl Snapshot {
         }
     }
 
-    /// A type with the definition that it has here. `None` if it has that already, or there is none.
+    /// Returns the data type linked to its definition in this snapshot. `None` if it is linked already, or if the snapshot
+    /// has no definition for it.
     pub fn linked(&self, of: DataType) -> Option<DataType> {
         of.linked(|oid| Some(self.type_by_id(oid::object_of(oid)?)?.declared().data_type))
     }
@@ -87,7 +89,8 @@ impl Snapshot {
         table
     }
 
-    /// `None` if the object is linked already.
+    /// Returns a copy of the object whose data types are linked to their definitions in this snapshot. `None` if the object
+    /// is linked already.
     pub(super) fn linked_object(&self, object: &Object) -> Option<Object> {
         match object {
             Object::Type(own) => Some(Object::Type(Arc::new(own.linked(|of| self.linked(of))?))),
@@ -110,7 +113,7 @@ impl Snapshot {
         Some(Arc::new(view))
     }
 
-    /// Notes the name of a type that has been added or changed, and passes its definition on.
+    /// Records the name of a new or changed type, and propagates its definition to everything that uses the type.
     pub(super) fn link_type(&mut self, own: &UserType) {
         let old = self.type_names.insert(own.id, own.name.clone());
         if let Some(old) = old.filter(|old| *old != own.name) {

@@ -15,7 +15,7 @@ use crate::ddl::change::{self, DdlContext, Outcome, duplicate, exists};
 use crate::ddl::stop::Stop;
 use crate::ddl::table::rewrite;
 
-/// `CREATE INDEX`. `comments`: those that it gets.
+/// Runs `CREATE INDEX`, and gives the new index the given `comments`.
 pub async fn create_index(
     ddl: &DdlContext,
     create: &CreateIndex,
@@ -25,7 +25,7 @@ pub async fn create_index(
     self::create(ddl, create, None, &comments, stop).await
 }
 
-/// The same, also for the index of an exclusion constraint.
+/// Creates an index with the given `comments`. If `exclusion` is set, the index backs that exclusion constraint.
 pub(in crate::ddl) async fn create(
     ddl: &DdlContext,
     create: &CreateIndex,
@@ -106,15 +106,14 @@ async fn build(
     }
 }
 
-/// Whether an index is over hidden columns.
+/// Whether an index uses a hidden column of its table.
 pub fn uses(catalog: &Snapshot, index: &Index) -> bool {
     let collection = catalog.collection_by_id(index.collection);
     let is_hidden = |at: &usize| collection.is_some_and(|c| c.columns[*at].is_hidden);
     index.entry_columns().iter().any(is_hidden)
 }
 
-/// Vacates the hidden columns that no other index is over, once an index is gone. The change holds the
-/// collection.
+/// Frees the hidden columns of a dropped index that no other index uses. The caller must have locked the collection.
 pub async fn forget(ddl: &DdlContext, index: &Index) -> Result<()> {
     let catalog = ddl.catalog();
     let Some(collection) = catalog.collection_by_id(index.collection) else {

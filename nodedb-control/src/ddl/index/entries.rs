@@ -19,8 +19,8 @@ use crate::execute::read;
 use crate::transaction::{StatementContext, two_phase};
 use crate::write::{Entries, cut_writes, put_hidden};
 
-/// Writes an entry for each row, as the change's transaction sees them; nobody else writes the collection
-/// meanwhile. Fails with 23505 when two rows have the same values.
+/// Fills a new unique index with an entry for each row that the transaction sees. No other transaction writes the
+/// collection meanwhile. Fails with 23505 if two rows have the same values.
 pub async fn fill(ddl: &DdlContext, collection: &Collection, index: &Index) -> Result<()> {
     let Some(entries) = Entries::of(collection, index) else {
         return Ok(());
@@ -86,7 +86,8 @@ pub(in crate::ddl) async fn for_each_batch_in(
     Ok(())
 }
 
-/// What a constraint says of rows that were there before it.
+/// Rewords a unique violation among existing rows as "could not create unique index". Other failures are returned
+/// unchanged.
 pub fn not_unique(constraint: &str, failure: Failure) -> Failure {
     if failure.code() != SqlState::UniqueViolation {
         return failure;
@@ -101,7 +102,7 @@ pub fn not_unique(constraint: &str, failure: Failure) -> Failure {
     }
 }
 
-/// Writes rows of a collection that nobody knows yet, in as many commits as they need.
+/// Writes rows to a collection that no other session can see yet, in as many separate commits as needed.
 pub async fn autocommit(
     context: &StatementContext,
     collection: CollectionId,

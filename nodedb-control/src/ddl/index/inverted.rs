@@ -7,7 +7,8 @@ use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState};
 
 use crate::catalog::Snapshot;
 
-/// `gist` over shapes is an R-tree.
+/// Returns the contract of the index method to use. It is `named`, except that `gist` on a geometry or geography column
+/// becomes an R-tree.
 pub(super) fn contract_for(
     named: &'static Contract,
     table: &Collection,

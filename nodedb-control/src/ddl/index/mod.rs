@@ -32,16 +32,16 @@ use crate::catalog::Snapshot;
 /// An index that is to be made.
 #[derive(Debug)]
 pub struct NewIndex {
-    /// Its id is still to be drawn.
+    /// The definition of the index. Its id is not allocated yet.
     pub index: Index,
-    /// Its collection, if that needs further hidden columns for it.
+    /// The changed definition of the table, if the index needs new hidden columns.
     pub collection: Option<Collection>,
 }
 
 /// Gives the type of an expression over a collection's columns.
 pub type Typed<'a> = &'a dyn Fn(&Collection, &str) -> Result<DataType>;
 
-/// A `CREATE INDEX`, checked by its engine's contract.
+/// Builds an index definition from a `CREATE INDEX` statement, and checks it against the contract of its index method.
 pub fn index(
     create: &CreateIndex,
     exclusion: Option<&Exclusion>,
@@ -204,8 +204,8 @@ fn named_column(collection: &Collection, name: &str) -> Result<usize> {
 /// The name of a hidden column whose indexes were dropped.
 const VACANT: &str = "........vacant........";
 
-/// The hidden column that holds an expression. If there is none, it takes a vacant position or a new one. The caller
-/// writes all rows again then.
+/// Returns the position of the hidden column that holds an expression. If there is none, it adds one at a vacant or a new
+/// position, and the caller must then rewrite all rows.
 pub(in crate::ddl) fn computed(
     collection: &mut Collection,
     name: String,

@@ -43,7 +43,7 @@ pub(in crate::ddl) async fn during(
     Ok(())
 }
 
-/// Whether the build of an index has failed at an out-of-line value that a table rewrite may bring inline.
+/// Whether an index build failed because of an out-of-line value, which a table rewrite may store inline.
 pub(super) fn needs_rewrite(failure: &Failure) -> bool {
     failure.code() == SqlState::ProgramLimitExceeded && failure.object().constraint.is_some()
 }

@@ -150,8 +150,8 @@ fn plain(text: &str) -> String {
     text.to_lowercase().replace('"', "")
 }
 
-/// Keeps what a statement's new definitions call from being dropped or replaced before the commit. Ends the attempt if that has
-/// happened since `before`, the catalog at the start of the statement.
+/// Locks the routines and extensions that a statement's new definitions use, so that they are not dropped or replaced
+/// before the commit. Ends the attempt if one has changed since `before`, the catalog at the start of the statement.
 pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
     let mut uses = Uses::default();
     for change in ddl
@@ -222,10 +222,10 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
     }
 }
 
-/// Fails with 0A000 if a permanent definition of the statement needs a temporary object. It would outlive the object in
-/// a crash, and `pg_temp` means another schema in each session.
+/// Fails with 0A000 if the statement has made a permanent definition depend on a temporary object. The definition would
+/// outlive the object in a crash, and `pg_temp` means a different schema in each session.
 ///
-/// Two uses are allowed, because a start removes them: the function of a synchronous trigger, and a sequence in a default.
+/// Two uses are allowed, because startup removes them: the function of a synchronous trigger, and a sequence in a default.
 pub fn refuse_temporary(ddl: &DdlContext) -> Result<()> {
     let catalog = ddl.catalog();
     let routines = catalog.all_routines().filter(|own| own.name.is_temporary());

@@ -33,8 +33,8 @@ fn mentions(routine: &Routine, name: &str) -> bool {
     })
 }
 
-/// Keeps the types that the bodies of these routines may name from being changed before the commit. Ends the attempt if
-/// one has been since `before`.
+/// Locks the types that the bodies of these routines may name, so that they do not change before the commit. Ends the
+/// attempt if such a type has changed since the catalog `before`.
 pub(super) async fn hold_types(
     ddl: &DdlContext,
     before: &Snapshot,
@@ -100,8 +100,8 @@ fn changed_names(ddl: &DdlContext, before: &Snapshot) -> Option<BTreeSet<Relatio
     Some(all)
 }
 
-/// Fails with 2BP01 if the statement has changed what a name means in a body that a definition inlines. `before`: the
-/// catalog at its start.
+/// Fails with 2BP01 if the statement has changed the meaning of a name in a function body that a check, a generated column
+/// or an index inlines. `before` is the catalog at the start of the statement.
 pub(super) fn refuse_broken(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
     let now = ddl.catalog();
     let mut routines: Vec<_> = now

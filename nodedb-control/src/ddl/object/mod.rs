@@ -42,7 +42,7 @@ async fn reserve(ddl: &DdlContext, name: &RelationName, stop: &mut Stop) -> Resu
     new_id(ddl, stop).await
 }
 
-/// An id that no collection, object or trigger has had.
+/// Allocates an id that no collection, object or trigger has had before.
 pub(super) async fn new_id(ddl: &DdlContext, stop: &mut Stop) -> Result<CollectionId> {
     let drawn = boot::next_id(ddl.worker(), "collection", CollectionId::FIRST_USER.0);
     stop.unless(drawn).await?.map(CollectionId)
@@ -56,7 +56,8 @@ pub(super) async fn insert(ddl: &DdlContext, object: Object) -> Result<()> {
     Ok(())
 }
 
-/// Locks an object until the transaction ends, and returns it as the previous holder of the lock has left it.
+/// Locks an object until the transaction ends, and returns its definition as of getting the lock. `None` if it does not
+/// exist.
 pub(super) async fn lock(
     ddl: &DdlContext,
     kind: Kind,
@@ -68,7 +69,7 @@ pub(super) async fn lock(
     Ok(ddl.catalog().object(kind, name).cloned())
 }
 
-/// Stores another definition of a locked object.
+/// Replaces the stored definition of a locked object.
 pub(super) async fn replace(ddl: &DdlContext, object: Object) -> Result<()> {
     let row = store::row_replace(system::OBJECTS, &object.row(ddl.catalog().database_id())?)?;
     ddl.write(system::OBJECTS, vec![row]).await?;
@@ -91,7 +92,8 @@ pub(super) async fn delete(ddl: &DdlContext, kind: Kind, name: &RelationName) ->
     }
 }
 
-/// A role's objects of the kinds that have an owner and no privileges. `ddl::grant` knows the other kinds.
+/// Returns the objects that a role owns among the kinds without privileges, such as extensions and schedules. `ddl::grant`
+/// handles the other kinds.
 pub(super) fn owned_without_privileges(catalog: &Snapshot, role: RoleId) -> Vec<Address> {
     let extensions = catalog
         .extensions()
@@ -103,7 +105,7 @@ pub(super) fn owned_without_privileges(catalog: &Snapshot, role: RoleId) -> Vec<
         .collect()
 }
 
-/// Gives these objects to another role.
+/// Changes the owner from `from` to `to` for all objects of the kinds without privileges, such as extensions and schedules.
 pub(super) async fn reassign(
     ddl: &DdlContext,
     from: RoleId,

@@ -76,7 +76,7 @@ async fn lock_own(ddl: &DdlContext, name: &RelationName, stop: &mut Stop) -> Res
     ddl.catalog().model(name).map(|model| Model::clone(model))
 }
 
-/// Stores another definition of a locked model.
+/// Replaces the stored definition of a locked model.
 pub(in crate::ddl) async fn replace(ddl: &DdlContext, model: Model) -> Result<()> {
     super::replace(ddl, Object::Model(Arc::new(model))).await
 }

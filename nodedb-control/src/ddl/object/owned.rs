@@ -17,12 +17,13 @@ use crate::persist::store;
 
 const KINDS: [Kind; 4] = [Kind::Schedule, Kind::Group, Kind::Webhook, Kind::Graph];
 
-/// Its row of `sys.names`, which no relation can have. It only orders concurrent transactions, so a start may delete it.
+/// Returns the `sys.names` key that reserves an object's name. No relation can have this key. The row only orders
+/// concurrent transactions, so startup may delete it.
 pub(super) fn name_key(ddl: &DdlContext, kind: Kind, name: &RelationName) -> Value {
     ddl.name_key(&format!("{}\0\0{}", name.spelling(), kind.name()))
 }
 
-/// Fails with 42710 if the name is taken.
+/// Reserves a name for a new object of the given kind. Fails with 42710 if the name is taken.
 pub(super) async fn reserve_name(
     ddl: &DdlContext,
     (kind, name): (Kind, &RelationName),
@@ -65,7 +66,8 @@ pub(super) async fn reserve(
         .map(|()| id)
 }
 
-/// Locks an object that the role owns, or that `is_exempt`. `None` if it does not exist.
+/// Locks an object after checking that the role owns it. The check is skipped if `is_exempt` returns true. `None` if the
+/// object does not exist.
 pub(super) async fn lock_own(
     ddl: &DdlContext,
     (kind, name): (Kind, &RelationName),
@@ -82,8 +84,8 @@ pub(super) async fn lock_own(
     Ok(locked)
 }
 
-/// Locks an object that the role may drop: its own, or a reader of its topic or stream, which would otherwise keep that
-/// from being dropped. `None` if it does not exist.
+/// Locks an object for `DROP`. The role must own the object, or the topic or stream that the object reads, since a reader
+/// would otherwise keep its source from being dropped. `None` if the object does not exist.
 pub(in crate::ddl) async fn lock_to_drop(
     ddl: &DdlContext,
     kind: Kind,
@@ -124,7 +126,7 @@ pub(super) async fn require_own(
         })
 }
 
-/// Fails with 42501 unless the current role may act as this one.
+/// Fails with 42501 unless the current role is a superuser or a member of the role `of`.
 pub(crate) fn check_member(ddl: &DdlContext, of: &Role) -> Result<()> {
     let who = ddl.who();
     if who.is_superuser || ddl.catalog().roles_of(who.role, false).contains(&of.id) {

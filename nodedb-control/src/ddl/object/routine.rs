@@ -25,7 +25,8 @@ use crate::ddl::stop::Stop;
 use crate::ddl::table::derived;
 use crate::ddl::{cascade, locks, namespace};
 
-/// `body_path`: the search path with which the body of a new routine is checked. `None`: it is not checked.
+/// Runs `CREATE`, `ALTER` or `DROP` of a function or a procedure. The body of a new routine is checked with the search path
+/// `body_path`, or not at all if that is `None`.
 pub async fn run(
     ddl: &DdlContext,
     statement: RoutineStatement,
@@ -370,7 +371,7 @@ pub(in crate::ddl) async fn change(
     check_captures_nothing(ddl, &before, &key)
 }
 
-/// Puts the new name of a table or a type into the signatures that have it.
+/// Updates the routine signatures that name a renamed table or type.
 pub async fn follow_rename(
     ddl: &DdlContext,
     from: &RelationName,
@@ -536,7 +537,7 @@ async fn locked(
     }
 }
 
-/// The same for a statement that only its owner may run.
+/// Finds and locks the routine that a statement names. Fails with 42501 unless the current role owns it.
 pub async fn owned(
     ddl: &DdlContext,
     signature: &Signature,
@@ -546,7 +547,8 @@ pub async fn owned(
     locked(ddl, signature, owns, stop).await
 }
 
-/// Locks a routine until the transaction ends, and returns it as the previous holder of the lock has left it.
+/// Locks a routine until the transaction ends, and returns its definition as of getting the lock. `None` if it does not
+/// exist.
 pub async fn lock(
     ddl: &DdlContext,
     key: &RelationName,
@@ -556,7 +558,7 @@ pub async fn lock(
     Ok(object.as_ref().and_then(Object::as_routine).cloned())
 }
 
-/// Stores another definition of a locked routine.
+/// Replaces the stored definition of a locked routine.
 pub async fn replace(ddl: &DdlContext, routine: Routine) -> Result<()> {
     super::replace(ddl, Object::routine(Arc::new(routine))).await
 }

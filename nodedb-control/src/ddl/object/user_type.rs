@@ -57,7 +57,7 @@ pub async fn run(ddl: &DdlContext, statement: TypeStatement, stop: &mut Stop) ->
     }
 }
 
-/// The 42704 for a name that no type has.
+/// Returns the 42704 error for an unknown type name.
 pub fn undefined(written: &ObjectName) -> Failure {
     let parts = written.0.iter().filter_map(|part| part.as_ident());
     let parts: Vec<String> = parts.map(nodedb_sql::name::lowered).collect();
@@ -102,13 +102,13 @@ pub async fn lock(
     Ok(object.as_ref().and_then(Object::as_type).cloned())
 }
 
-/// Stores another definition of a locked type.
+/// Replaces the stored definition of a locked type.
 pub async fn replace(ddl: &DdlContext, changed: UserType) -> Result<()> {
     super::replace(ddl, Object::Type(Arc::new(changed))).await
 }
 
-/// Keeps the types that a statement's new definitions use from being changed or dropped before the commit. Ends the
-/// attempt if one has been since `before`, the catalog at the start of the statement.
+/// Locks the types that a statement's new definitions use, so that they are not changed or dropped before the commit. Ends
+/// the attempt if such a type has changed since `before`, the catalog at the start of the statement.
 pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
     if before.all_types().next().is_none() {
         return Ok(());
@@ -460,8 +460,9 @@ fn dropped_fields(old: &Composite, kept: &[Field]) -> Vec<usize> {
     (0..before.len()).filter(is_dropped).collect()
 }
 
-/// Applies the checks of `DROP ATTRIBUTE` to the attributes that a statement has dropped by a cascade (C1). They wait for the
-/// end of the statement, which may also drop the tables concerned. `before`: the catalog at its start.
+/// Applies the checks of `DROP ATTRIBUTE` to the attributes that a statement has dropped by a cascade (C1). The checks run
+/// at the end of the statement, because it may also drop the affected tables. `before` is the catalog at the start of the
+/// statement.
 pub async fn check_cascaded(
     ddl: &DdlContext,
     before: &Arc<Snapshot>,

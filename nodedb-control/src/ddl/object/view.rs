@@ -89,7 +89,7 @@ pub fn not_a_view(name: &RelationName) -> Failure {
     Failure::new(SqlState::WrongObjectType, message)
 }
 
-/// `ALTER VIEW`, but for `OWNER TO`.
+/// Runs any form of `ALTER VIEW` except `OWNER TO`.
 pub async fn alter(
     ddl: &DdlContext,
     name: &RelationName,
@@ -231,7 +231,7 @@ fn check_updatable(ddl: &DdlContext, view: &View) -> Result<()> {
     }
 }
 
-/// Locks a view until the transaction ends, and returns it as the previous holder of the lock has left it.
+/// Locks a view until the transaction ends, and returns its definition as of getting the lock. `None` if it does not exist.
 pub async fn lock(
     ddl: &DdlContext,
     name: &RelationName,
@@ -241,7 +241,7 @@ pub async fn lock(
     Ok(object.as_ref().and_then(Object::as_view).cloned())
 }
 
-/// Stores another definition of a locked view, or another query of a locked materialized view or property graph.
+/// Replaces the stored definition of a locked view, or the query of a locked materialized view or property graph.
 pub async fn replace(ddl: &DdlContext, view: View) -> Result<()> {
     if let Some(mut table) = ddl
         .catalog()
@@ -263,7 +263,8 @@ pub async fn replace(ddl: &DdlContext, view: View) -> Result<()> {
     super::replace(ddl, object).await
 }
 
-/// The views and materialized views that read a table, locked, with a new name of the table or of a column.
+/// Locks the views and materialized views that read a table, and returns their definitions with the table or column
+/// renamed.
 pub async fn renamed_readers(
     ddl: &DdlContext,
     rename: &Rename,
@@ -332,9 +333,9 @@ pub(super) fn address(ddl: &DdlContext, view: &View) -> Address {
     }
 }
 
-/// What a change does to a table that views read.
+/// The kind of change that was made to a table. It decides how views that the change breaks are handled.
 pub enum Altering {
-    /// Drops a column, a constraint or an index; with the views if `cascade`.
+    /// A column, a constraint or an index is dropped. With `cascade`, the dependent views are dropped too.
     Drop {
         what: Address,
         cascade: bool,

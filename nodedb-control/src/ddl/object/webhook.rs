@@ -125,7 +125,7 @@ fn configure(ddl: &DdlContext, webhook: &mut Webhook, delivery: Delivery) -> Res
         .try_for_each(|(name, value)| webhook.options.set(name, value))
 }
 
-/// The position after all that is committed by now.
+/// Returns the position just after the last committed event of a stream or a topic.
 pub async fn end_of(worker: &Worker, catalog: &Snapshot, source: Source) -> Result<Position> {
     let mut end = Position::at(CommitTs(worker.node.clock.now().0 + 1));
     if let Source::Topic(id) = source {

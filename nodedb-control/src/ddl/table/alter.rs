@@ -54,7 +54,7 @@ pub async fn alter(
     alter_if(ddl, table, operation, &owns, stop).await
 }
 
-/// Alters a table, with the caller's check of the role's rights. A cascade needs no right to the table.
+/// Alters a table if the caller's privilege check `may` succeeds. A cascade, for example, needs no privilege on the table.
 pub(in crate::ddl) async fn alter_if(
     ddl: &DdlContext,
     table: &RelationName,
@@ -132,8 +132,8 @@ pub(in crate::ddl) async fn alter_if(
     Ok(Outcome::noted(notices))
 }
 
-/// Fails if a change of a table has made an unquoted function body invalid, or drops that function with `CASCADE`.
-/// `before`: those that were invalid already.
+/// Fails if a change of a table has made an unquoted function body invalid. With `CASCADE` it drops the function instead.
+/// `before` lists the functions that were invalid already.
 pub(in crate::ddl) async fn revalidate_bodies(
     ddl: &DdlContext,
     table: &RelationName,
@@ -361,7 +361,7 @@ async fn set_options(
 }
 
 impl DdlContext {
-    /// Fails with 42501 unless the role may refer to these columns of a table.
+    /// Fails with 42501 unless the role has the `REFERENCES` privilege on these columns of a table.
     pub(crate) fn may_refer(&self, to: &Collection, columns: &[usize]) -> Result<()> {
         let who = self.who();
         let may = |column: &usize| {
@@ -375,12 +375,13 @@ impl DdlContext {
         }
     }
 
-    /// The rights of a statement that validates the rows of a table which the role owns.
+    /// Returns the privileges for an internal query that validates a table's rows: those of the current role, plus full
+    /// access to the table. The role must own the table.
     pub(super) fn validating(&self, table: &RelationName) -> RunAs {
         RunAs::role_of(&self.context).with_table(table)
     }
 
-    /// The first row of such a statement, over the newest committed rows.
+    /// Runs a query that validates `table` over the newest committed rows, and returns its first row, if any.
     pub(crate) async fn first_row(
         &self,
         table: &RelationName,
@@ -397,7 +398,7 @@ impl DdlContext {
         self.bind_with(Authority::of_node(), None, bind)
     }
 
-    /// The same with the rights of another role, such as a view's owner.
+    /// Calls `bind` with a context for checking definitions that has the privileges of `who`, such as a view's owner.
     pub(crate) fn bind_as<T>(
         &self,
         who: Authority,
@@ -415,7 +416,7 @@ impl DdlContext {
         self.bind_over(self.catalog(), who, files, bind)
     }
 
-    /// [`DdlContext::bind`] in an earlier catalog.
+    /// Works like [`DdlContext::bind`], but resolves names in the given earlier catalog.
     pub(crate) fn bind_in<T>(
         &self,
         catalog: &Arc<Snapshot>,
@@ -453,8 +454,8 @@ impl DdlContext {
         self.bind(|context| nodedb_query::check_definitions(&changed, before, context))
     }
 
-    /// Fails unless the engine of an existing collection supports its changed definition. Removes options that the
-    /// change has made void, and gives the types in new expressions their schemas.
+    /// Fails unless the engine of an existing collection supports its changed definition. It also removes options that no
+    /// longer apply, and qualifies the type names in new expressions with their schemas.
     pub(super) fn fit_to_engine(&self, changed: &mut Collection) -> Result<()> {
         timeseries::check(changed)?;
         super::sync::fit(changed, || self.worker().node.clock.next().0)?;
@@ -482,7 +483,7 @@ impl DdlContext {
         Ok(())
     }
 
-    /// Another definition of a collection.
+    /// Locks a collection's definition and replaces it in the catalog with `changed`.
     pub(crate) async fn replace(&self, mut changed: Collection) -> Result<()> {
         self.lock(Definition::Table(changed.id)).await?;
         self.fit_to_engine(&mut changed)?;
@@ -510,7 +511,7 @@ impl DdlContext {
         Ok(())
     }
 
-    /// Tells the cores what they know otherwise.
+    /// Sends the `new` definition of a collection to all cores, if it differs from `old`.
     pub(super) async fn redefine(&self, old: Collection, new: Collection) -> Result<()> {
         if old == new {
             return Ok(());
@@ -674,7 +675,7 @@ pub fn first_violation(of: &Collection, check: &Check) -> Result<Sql> {
     ))
 }
 
-/// 23514 when a row breaks a condition.
+/// Fails with 23514 if a row of the table violates the check constraint.
 pub(super) async fn holds(ddl: &DdlContext, of: &Collection, check: &Check) -> Result<()> {
     let (table, name) = (&of.name, &check.name);
     let broken = first_violation(of, check)?;
@@ -691,7 +692,8 @@ pub(super) async fn holds(ddl: &DdlContext, of: &Collection, check: &Check) -> R
     Err(Failure::new(SqlState::CheckViolation, message).with_object(object))
 }
 
-/// Gives a collection another primary key, or none: every row moves to where its new key belongs.
+/// Changes or removes the primary key of a collection. The table is rewritten, because a row's key decides where it is
+/// stored.
 pub(super) async fn change_key(
     ddl: &DdlContext,
     collection: &Arc<Collection>,
@@ -715,7 +717,7 @@ pub(super) async fn change_key(
     rewritten.map_err(|failure| rewrite::nulls_in(collection, failure))
 }
 
-/// Gives a collection unique indexes and foreign keys, if its rows satisfy them.
+/// Adds unique indexes and foreign keys to a collection. Fails if existing rows violate them.
 pub(super) async fn enforce(
     ddl: &DdlContext,
     collection: Arc<Collection>,
@@ -743,8 +745,8 @@ pub(super) async fn enforce(
     ddl.replace(changed).await
 }
 
-/// `FROM … WHERE …` of the rows that refer to nothing. `from`: what they are read from, under the name of their
-/// collection.
+/// Builds the `FROM … WHERE …` clauses that select the rows of `of` which violate a foreign key. `from` is the `FROM` item
+/// for these rows, and must have the name of their collection.
 pub(super) fn orphans(of: &Collection, from: &Sql, reference: &Reference, to: &Collection) -> Sql {
     // The table may refer to itself.
     let parent = Sql::name(if &*of.name == "parent" {
@@ -787,7 +789,7 @@ pub(super) fn orphans(of: &Collection, from: &Sql, reference: &Reference, to: &C
     )
 }
 
-/// 23503 when a row refers to nothing.
+/// Fails with 23503 if a row of the table violates the foreign key.
 pub(super) async fn refers(ddl: &DdlContext, of: &Collection, reference: &Reference) -> Result<()> {
     let catalog = ddl.catalog();
     let to = catalog.collection_by_id(reference.to);
@@ -807,7 +809,8 @@ pub(super) async fn refers(ddl: &DdlContext, of: &Collection, reference: &Refere
     Err(crate::write::not_present(of, reference, to, &values))
 }
 
-/// The foreign key's values in a row that refers to nothing, if there is one.
+/// Finds a row of `of` that violates the foreign key, and returns its values for the key's columns. `None` if there is no
+/// such row.
 pub async fn first_orphan(
     context: &StatementContext,
     of: &Collection,

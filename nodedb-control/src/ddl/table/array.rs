@@ -95,7 +95,8 @@ fn take_dimensions(array: &mut Collection) -> Result<()> {
     Ok(())
 }
 
-/// The name that an operation gives to the key which an array has already. `pg_dump` adds keys after the rows.
+/// Returns the constraint's name if the operation adds the primary key that an array table has already. `pg_dump` does
+/// that, because it adds keys after the rows.
 pub(super) fn repeated_key<'a>(table: &Collection, operation: &'a Operation) -> Option<&'a Ident> {
     let Operation::AddConstraint(constraint) = operation else {
         return None;
@@ -113,7 +114,7 @@ pub(super) fn repeated_key<'a>(table: &Collection, operation: &'a Operation) -> 
         .filter(|_| is_array(table) && key.as_ref() == Some(&table.key))
 }
 
-/// Whether a statement creates the tile index that an array has already, as that of `pg_dump` does.
+/// Whether a `CREATE INDEX` repeats the tile index that an array table has already, as the output of `pg_dump` does.
 pub fn repeats_tile_index(table: &Collection, create: &CreateIndex, catalog: &Snapshot) -> bool {
     let ([element], Some(Ok(name))) = (&create.elements[..], create.name.as_ref().map(fold)) else {
         return false;
@@ -127,7 +128,7 @@ pub fn repeats_tile_index(table: &Collection, create: &CreateIndex, catalog: &Sn
     !create.is_unique && catalog.indexes_of(table.id).any(|index| is_it(index))
 }
 
-/// The tile index that a new table needs if it is an array. Its ids are still to be drawn.
+/// Returns the tile index that a new array table needs, or `None` for other tables. The index's ids are not allocated yet.
 pub fn tile_index(table: &mut Collection, catalog: &Snapshot) -> Option<Index> {
     if !is_array(table) {
         return None;
@@ -192,7 +193,7 @@ pub(super) fn check_operation(table: &Collection, operation: &Operation) -> Resu
     }
 }
 
-/// Fails with 2BP01 for the only tile index of an array.
+/// Fails with 2BP01 if the index is the only tile index of an array table, which must not be dropped.
 pub fn check_droppable(catalog: &Snapshot, index: &Index) -> Result<()> {
     let array = catalog.collection_by_id(index.collection);
     let Some(array) = array.filter(|array| is_tile_index(array, index)) else {

@@ -33,7 +33,8 @@ use crate::ddl::index::check_is_condition;
 use crate::ddl::stop::Stop;
 use crate::ddl::{cascade, sequence};
 
-/// Refuses to change the column of the documents' fields.
+/// Fails with 0A000 if `name` is the column in which a document collection stores its fields. That column cannot be
+/// changed.
 pub fn refuse_document(collection: &Collection, name: &str) -> Result<()> {
     match collection.document().is_some() && name == DOCUMENT {
         true => Err(Failure::unsupported(format!(
@@ -64,7 +65,7 @@ pub async fn refuse_field(ddl: &DdlContext, collection: &Collection, name: &str)
     ))
 }
 
-/// The position of a column, or 42703.
+/// Returns the position of the named column. Fails with 42703 if there is none.
 pub fn require(collection: &Collection, name: &str) -> Result<usize> {
     collection.column(name).ok_or_else(|| {
         let table = &collection.name;
@@ -75,7 +76,8 @@ pub fn require(collection: &Collection, name: &str) -> Result<usize> {
     })
 }
 
-/// The condition of rows that `NOT NULL` refuses. `IS NULL` would also hold for a row value whose fields are all NULL.
+/// Builds the condition that finds the rows which violate `NOT NULL` on a column. It avoids `IS NULL` for composite values,
+/// where that also holds if all fields are NULL.
 pub(super) fn violates_not_null(column: &Column) -> Sql {
     match column.data_type {
         DataType::Record(_) => sql!("num_nulls({}) = 1", Sql::name(&column.name)),
@@ -273,7 +275,7 @@ async fn widen(ddl: &DdlContext, changed: Collection, at: usize) -> Result<()> {
     Ok(())
 }
 
-/// What is left of a column.
+/// Returns the hidden placeholder that keeps the position of a dropped column.
 pub fn dropped(at: usize, data_type: DataType) -> Column {
     Column {
         is_hidden: true,

@@ -16,9 +16,9 @@ use sqlparser::ast::Ident;
 
 use crate::catalog::Snapshot;
 
-/// The unique indexes and the foreign keys that a collection gets by these
-/// constraints. A new one gets its id later: what refers to the collection itself has its present id. Ids of
-/// indexes and of their entries are still to be drawn.
+/// Builds the unique indexes and foreign keys that these constraints add to a collection. The ids of the indexes and their
+/// entries are not allocated yet. A self-referencing foreign key uses the collection's present id, although a new
+/// collection gets its final id later.
 pub fn constraints<'a>(
     constraints: impl Iterator<Item = &'a Constraint>,
     collection: &Collection,
@@ -106,7 +106,7 @@ pub fn constraints<'a>(
     Ok((indexes, references))
 }
 
-/// A unique index whose ids are still to be drawn.
+/// Builds the definition of a unique index. Its ids are not allocated yet.
 pub fn unique_index(
     collection: &Collection,
     name: String,
@@ -179,8 +179,8 @@ fn constraint_name(
     free_name(&collection.name, &names.join("_"), kind, is_taken)
 }
 
-/// `table_label_kind`, with a number behind it while that is taken. As in PostgreSQL, the longer of `table` and `label`
-/// is cut until the name fits. An empty label is left out.
+/// Returns the name `table_label_kind`, with a number appended if that name is taken. As in PostgreSQL, the longer of
+/// `table` and `label` is truncated until the name fits. An empty label is left out.
 pub(in crate::ddl) fn free_name(
     table: &str,
     label: &str,
@@ -344,7 +344,7 @@ fn check_generated(collection: &Collection, reference: &Reference) -> Result<()>
     Err(Failure::new(SqlState::SyntaxError, message))
 }
 
-/// Fails with 42804 when values of a foreign key are of another kind than what it refers to.
+/// Fails with 42804 if the column types of a foreign key are incompatible with those of the referenced columns.
 pub fn check_types(of: &Collection, reference: &Reference, to: &Collection) -> Result<()> {
     for (own, other) in reference.columns.iter().zip(&reference.to_columns) {
         let (own, other) = (&of.columns[*own], &to.columns[*other]);

@@ -34,7 +34,7 @@ pub(crate) fn refuse(present: bool, what: &str) -> Result<()> {
     }
 }
 
-/// A `CREATE TABLE` or `CREATE COLLECTION`; the id is still to be drawn.
+/// Builds the definition of a collection from `CREATE TABLE` or `CREATE COLLECTION`. Its id is not allocated yet.
 pub fn collection(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
     let mut collection = defined(create, catalog)?;
     timeseries::complete(&mut collection)?;
@@ -160,7 +160,7 @@ fn documents(columns: &mut Vec<Column>, key: &mut Vec<usize>) -> Result<()> {
     Ok(())
 }
 
-/// A table with the columns of a query.
+/// Builds the definition of a table from the result columns of a query, for `CREATE TABLE … AS`.
 pub fn collection_as(
     mut create: CreateTable,
     shown: &[ResultColumn],
@@ -205,9 +205,9 @@ pub fn collection_as(
 /// A column's definition.
 pub(super) struct Defined {
     pub column: Column,
-    /// Each with its name, if it has one.
+    /// The column's check constraints, each with its name if it has one.
     pub checks: Vec<(Option<Ident>, Expr)>,
-    /// It is the primary key, which may have got a name.
+    /// Whether the column is declared as the primary key. `key_name` has the key's name, if one was given.
     pub is_key: bool,
     pub key_name: Option<String>,
 }
@@ -273,7 +273,7 @@ pub(super) fn column(
     Ok(defined)
 }
 
-/// Fails with 0A000 for a primary key of types that none can have.
+/// Fails with 0A000 if a column of the primary key has a type that keys do not support.
 pub fn check_key_types(collection: &Collection) -> Result<()> {
     let types = collection
         .key
@@ -337,7 +337,7 @@ fn named_checks(
     Ok(named)
 }
 
-/// A check constraint that a table gets beside those that it has.
+/// Builds a check constraint to add to a table's existing ones.
 pub fn check_of(
     collection: &Collection,
     name: Option<&Ident>,
@@ -377,7 +377,8 @@ pub(super) fn set_key(key: &mut Vec<usize>, columns: Vec<usize>, table: &str) ->
     }
 }
 
-/// [`default`] for a column. An explicit NULL hides the default of its domain.
+/// Returns the stored text of a column's default, like [`default`]. An explicit NULL is kept for a column of a domain,
+/// because it overrides the domain's default.
 pub fn default_of(column: &Column, value: &Expr, catalog: &Snapshot) -> Result<Option<String>> {
     // With its cast, a name is known to be one: dumps write its schema, and put its relation first.
     let is_name = column.shown_as == Some(CatalogType::Registered(Registry::Relation))
@@ -387,7 +388,7 @@ pub fn default_of(column: &Column, value: &Expr, catalog: &Snapshot) -> Result<O
     Ok(default(value, catalog)?.or(column.domain.map(|_| "NULL".to_owned())))
 }
 
-/// A default as the catalog keeps it; NULL is what a column without one gets.
+/// Returns the text that the catalog stores for a default expression. `None` for NULL, which is equivalent to no default.
 pub fn default(value: &Expr, catalog: &Snapshot) -> Result<Option<String>> {
     let meant = |schema: Option<&str>, name: &str| {
         let found = catalog.find(schema, name);
@@ -429,7 +430,7 @@ pub(super) fn key_columns(names: &[Ident], columns: &[Column]) -> Result<Vec<usi
     Ok(positions)
 }
 
-/// A column's type. 0A000 for one that only a cast may name.
+/// Resolves the declared type of a column. Fails with 0A000 for a type that is allowed only in casts.
 pub fn declared(written: &SqlType, catalog: &Snapshot) -> Result<Declared> {
     if matches!(
         written,
@@ -457,7 +458,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// The tree of a schema change.
+    /// Parses the text of one schema statement. Panics if it is another kind of statement.
     pub(crate) fn parsed(text: &str) -> Result<SchemaStatement> {
         match parse(text)?.remove(0).statement {
             Statement::Schema(statement) => Ok(*statement),

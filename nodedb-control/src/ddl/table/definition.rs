@@ -13,8 +13,8 @@ use super::create::{self, check_key_types, check_of, key_columns, set_key};
 use super::{constraint, options, serial, timeseries};
 use crate::catalog::{Snapshot, key_value};
 
-/// A collection with another column, the unique indexes that come with it, and its sequence. The ids of both
-/// are still to be drawn. `None`: there is a column of this name.
+/// Returns the collection's definition with a column added, and the unique indexes and the sequence that come with the
+/// column. Their ids are not allocated yet. `None` if a column with this name exists.
 pub fn with_column(
     collection: &Collection,
     definition: &ColumnDefinition,
@@ -59,16 +59,17 @@ pub fn with_column(
     }))
 }
 
-/// What a new column makes of a collection.
+/// The result of adding a column: the changed collection, and its new indexes, foreign keys and sequences.
 pub struct Added {
-    /// Without the references.
+    /// The changed definition, still without the new foreign keys in `references`.
     pub collection: Collection,
     pub indexes: Vec<Index>,
     pub references: Vec<Reference>,
     pub sequences: Vec<Sequence>,
 }
 
-/// The name of a primary key where the one that it has by itself is taken.
+/// Returns a free name for a table's primary key if the default name `<table>_pkey` cannot be used. Otherwise it returns
+/// `None`.
 pub fn free_key_name(table: &RelationName, catalog: &Snapshot) -> Option<String> {
     let name = constraint::free_name(table, "", "pkey", |name| {
         catalog.has_relation(&table.beside(name))
@@ -76,7 +77,7 @@ pub fn free_key_name(table: &RelationName, catalog: &Snapshot) -> Option<String>
     (name != format!("{table}_pkey")).then_some(name)
 }
 
-/// A collection with the primary key that a constraint gives it.
+/// Returns the collection's definition with a primary key on `columns`.
 pub fn with_key(
     collection: &Collection,
     name: Option<&Ident>,
@@ -105,7 +106,7 @@ fn refuse_key_of_points(collection: &Collection) -> Result<()> {
     }
 }
 
-/// A collection with the options of `ALTER TABLE … SET (…)`.
+/// Returns the collection's definition with the options of `ALTER TABLE … SET (…)` applied.
 pub fn with_options(collection: &Collection, given: options::Given) -> Result<Collection> {
     let mut changed = collection.clone();
     let is_other = |engine| engine != collection.engine || given.is_array != is_array(collection);
@@ -124,7 +125,7 @@ pub fn with_options(collection: &Collection, given: options::Given) -> Result<Co
     Ok(changed)
 }
 
-/// Whether a column can get another type without a change of its values.
+/// Whether a column can change from the type `old` to `new` without changing its stored values.
 pub fn is_wider(old: DataType, new: DataType) -> bool {
     match (old, new) {
         (DataType::Text(_), DataType::Text(None))

@@ -83,9 +83,9 @@ fn has_derived(table: &Collection) -> bool {
     table.columns.iter().any(|column| column.is_generated)
 }
 
-/// Runs `change`, which gives a locked routine another definition. Then it writes the tables again whose stored values the
-/// routine computes differently now, and tests the rows against the checks and domains that call it. The role must own these tables,
-/// because an error can show their rows.
+/// Runs `change`, which redefines a locked routine. Then it rewrites the tables whose stored values the routine now
+/// computes differently, and validates the rows against the checks and domains that call it. The role must own these
+/// tables, because an error can show their rows.
 pub(in crate::ddl) async fn recomputing(
     ddl: &DdlContext,
     routine: &Routine,
@@ -180,8 +180,8 @@ async fn recompute(
     Ok(())
 }
 
-/// Fails with 0A000 if a stored value would change when a composite type gains or loses an attribute. `dropped`: the
-/// positions of those that it loses. `before`: a catalog in which it has its old attributes.
+/// Fails with 0A000 if a stored value would change when a composite type gains or loses an attribute. `dropped` has the
+/// positions of the lost attributes. `before` is a catalog in which the type has its old attributes.
 pub(in crate::ddl) fn refuse_other_fields(
     ddl: &DdlContext,
     before: &Arc<Snapshot>,

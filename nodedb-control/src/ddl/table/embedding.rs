@@ -21,7 +21,8 @@ use crate::ddl::consumer::{self, Start};
 use crate::ddl::object::{self, model};
 use crate::ddl::stop::Stop;
 
-/// Adds the embedding that the definition of a new column has, if any. The transaction has the table alone.
+/// Adds the embedding that a new column's definition declares, if any. The transaction must have exclusive access to the
+/// table.
 pub async fn add_declared(
     ddl: &DdlContext,
     table: &RelationName,
@@ -36,7 +37,7 @@ pub async fn add_declared(
     Ok(())
 }
 
-/// Vectors that the column has already are kept.
+/// Adds an embedding (`EMBED … USING`) to a vector column. Vectors that the column has already are kept.
 pub async fn add(
     ddl: &DdlContext,
     table: &RelationName,
@@ -105,7 +106,7 @@ pub async fn add(
     consumer::set_position(ddl, id, Position::at(ddl.worker().node.clock.now())).await
 }
 
-/// Makes a plain column of it, with the vectors that it has.
+/// Removes the embedding from a column. It becomes a plain column and keeps its vectors.
 pub async fn remove(
     ddl: &DdlContext,
     table: &Collection,
@@ -130,7 +131,8 @@ pub async fn remove(
     ddl.replace(changed).await.map(|()| Outcome::Done)
 }
 
-/// Removes the embeddings of dropped columns from a changed table, and fails with 0A000 if it cannot have the others.
+/// Removes the embeddings of dropped columns from a changed table definition. Fails with 0A000 if the table cannot support
+/// the remaining embeddings.
 pub(super) fn fit(table: &mut Collection) -> Result<()> {
     table
         .properties
@@ -161,7 +163,7 @@ pub(super) fn fit(table: &mut Collection) -> Result<()> {
     Ok(())
 }
 
-/// The embeddings of the text at this position.
+/// Returns the embeddings that are computed from the text column at position `at`.
 pub(super) fn dependents(table: &Collection, at: usize) -> impl Iterator<Item = Address> {
     let all = table.properties.embeddings.iter();
     all.filter(move |own| own.source == at)

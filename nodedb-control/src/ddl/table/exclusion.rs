@@ -17,7 +17,8 @@ use crate::ddl::stop::Stop;
 /// Operators for which the order of the two rows does not matter.
 const COMMUTATIVE: [&str; 6] = ["=", "<>", "!=", "&&", "-|-", "~="];
 
-/// Adds a constraint to a table if it is of these kinds, and checks the rows.
+/// Adds an `EXCLUDE` or a deferrable `UNIQUE` constraint to a table, and checks the existing rows. It does nothing for
+/// other constraints.
 pub async fn add(
     ddl: &DdlContext,
     table: &RelationName,

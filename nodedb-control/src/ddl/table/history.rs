@@ -37,7 +37,7 @@ pub const RETENTION: &str = "history_retention";
 /// The name of a table of versions in the query that joins it. No name of a user has a NUL.
 const GIVEN: &str = "\0versions";
 
-/// `WITH SYSTEM VERSIONING` of a new table, which has no rows.
+/// Applies `WITH SYSTEM VERSIONING` to a newly created table, which has no rows yet.
 pub async fn add_declared(
     ddl: &DdlContext,
     name: &RelationName,
@@ -55,8 +55,8 @@ pub async fn add_declared(
     publish(ddl, changed, stop).await
 }
 
-/// `ADD SYSTEM VERSIONING`. The rows get versions that begin now, unless `source` names a table with earlier ones, and the
-/// time since which these are complete.
+/// Runs `ADD SYSTEM VERSIONING`. The versions of existing rows begin now, unless `source` is given. It names a table with
+/// earlier versions, and optionally the time since which they are complete.
 pub async fn add(
     ddl: &DdlContext,
     table: &Collection,
@@ -217,7 +217,7 @@ async fn fill(
     copy(ddl, (table, &join), &new, &current, stop).await
 }
 
-/// The item of a `FROM` clause that has the rows of a table, and their old versions if it has a history.
+/// Builds a `FROM` item that reads a table's rows, including their old versions if it is system-versioned.
 pub(super) fn all_versions(table: &Collection) -> Sql {
     match table.properties.versioning {
         Some(_) => sql!("{} FOR SYSTEM_TIME ALL", Sql::relation(&table.name)),
@@ -383,7 +383,7 @@ async fn copy(
     filled
 }
 
-/// Gives a rewritten table its history, if it has one. Each version is converted like a row.
+/// Copies the history of a rewritten table, if it has one. Each old version is converted in the same way as a current row.
 pub(super) async fn rewrite(
     ddl: &DdlContext,
     old: &Collection,
@@ -439,8 +439,8 @@ pub(super) async fn check_keys(ddl: &DdlContext, table: &Collection) -> Result<(
         .with_hint("DELETE HISTORY erases old versions."))
 }
 
-/// Writes the copies of versions that the transaction has made, and returns the other rows. These versions must get the
-/// timestamp of its own commit, so they cannot be committed beside it.
+/// Writes the copied row versions that this transaction has created, and returns the remaining rows. These versions need
+/// the transaction's commit timestamp, so they cannot be written in a separate commit.
 pub(super) async fn write_pending(
     context: &StatementContext,
     to: &Collection,
@@ -477,7 +477,7 @@ pub async fn remove(ddl: &DdlContext, table: &Collection) -> Result<()> {
     ddl.replace(changed).await
 }
 
-/// Sets or resets `history_retention`. What the old one has allowed to be erased stays outside of the history.
+/// Sets or resets `history_retention`. Versions that had expired under the old retention stay excluded from the history.
 pub(super) fn set_retention(
     ddl: &DdlContext,
     table: &mut Collection,
@@ -504,7 +504,7 @@ pub(super) fn set_retention(
     Ok(())
 }
 
-/// Fails unless a changed table can have the history that it has.
+/// Fails if a table is system-versioned and its changed definition does not support that.
 pub(super) fn check(table: &Collection) -> Result<()> {
     if table.properties.versioning.is_none() {
         return Ok(());

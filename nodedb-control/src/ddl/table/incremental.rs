@@ -34,21 +34,23 @@ const OPTION: &str = "incremental";
 /// Buckets freeze this much before retention may delete from them. It covers the time until a refresh has its snapshot.
 const FREEZE_MARGIN_US: i64 = 1_000_000;
 
-/// What a view's consumer keeps beside its position.
+/// The state that the consumer of an incremental view stores with its position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct State {
-    /// [`Analysis::meaning`] as of the view's rows, or one of the two constants.
+    /// The [`Analysis::meaning`] with which the view's rows were computed, or [`State::UNPOPULATED`] or
+    /// [`State::OUTDATED`].
     pub meaning: i64,
-    /// Retention may have deleted source rows up to this time, in microseconds. It holds even if the retention is made longer.
+    /// The time up to which retention may have deleted source rows, in microseconds. It stays valid even if the retention
+    /// is extended.
     pub deleted_before_us: i64,
-    /// Changes that came too late for their bucket.
+    /// The number of changes that were ignored because their time bucket was frozen already.
     pub dropped: i64,
 }
 
 impl State {
-    /// The view has no data, and is not maintained.
+    /// The value of `meaning` for a view that has no data and is not maintained.
     pub const UNPOPULATED: i64 = -1;
-    /// All its rows must be computed again.
+    /// The value of `meaning` for a view whose rows must all be recomputed.
     pub const OUTDATED: i64 = -2;
     /// The place of `deleted_before_us` among the offsets of a position.
     const DELETED_BEFORE_OFFSET: usize = 1;
@@ -74,14 +76,15 @@ impl State {
 /// A view's query as its consumer binds it.
 pub struct Analysis {
     pub query: Incremental,
-    /// Changes when the same source rows could give another result. It is not negative.
+    /// A non-negative fingerprint of the query. It changes when the same source rows could give a different result.
     pub meaning: i64,
     /// The column that buckets the time of a time series.
     pub bucket: Option<Bucket>,
 }
 
 impl Analysis {
-    /// Binds the query as the view's owner, in UTC. Fails with 0A000 if it cannot be maintained.
+    /// Binds the query of an incremental view as the view's owner, in UTC. Fails with 0A000 if the query cannot be
+    /// maintained incrementally.
     pub fn of(worker: &Worker, catalog: &Arc<Snapshot>, view: &Collection) -> Result<Analysis> {
         let query = bind(worker, catalog, view, 0)?;
         if bind(worker, catalog, view, 3600)?.digest != query.digest {
@@ -107,7 +110,8 @@ impl Analysis {
         })
     }
 
-    /// Buckets that begin before this time are frozen. Call it after taking the snapshot, or just before.
+    /// Returns the cutoff time in microseconds: buckets that begin before it are frozen. `None` if no bucket is frozen.
+    /// Call it after taking the snapshot, or just before.
     pub fn frozen_before_us(&self, worker: &Worker, state: State) -> Result<Option<i64>> {
         let Some(bucket) = &self.bucket else {
             return Ok(None);
@@ -117,7 +121,7 @@ impl Analysis {
         Ok(Some(before).filter(|before| *before > i64::MIN))
     }
 
-    /// The condition of the view's rows that are frozen. It is never NULL.
+    /// Builds the SQL condition that selects the view's rows in frozen buckets. The condition is never NULL.
     pub fn frozen(&self, view: &Collection, before_us: Option<i64>) -> Sql {
         let (Some(bucket), Some(before_us)) = (&self.bucket, before_us) else {
             return sql!("false");
@@ -193,7 +197,8 @@ pub(super) fn is_wanted(options: &[(String, String)]) -> Result<bool> {
     Ok(is_wanted)
 }
 
-/// Whether the transaction may have written a table that a view reads. Ask before the statement locks them itself.
+/// Whether the transaction may have written a table that a view reads. Call it before the statement locks these tables
+/// itself.
 pub(super) fn may_have_written(
     ddl: &DdlContext,
     reads: &[(nodedb_types::RelationName, usize)],
@@ -205,10 +210,11 @@ pub(super) fn may_have_written(
     tables.any(|table| ddl.command.transaction.has_table_lock(table.id, false))
 }
 
-/// Creates the consumer of a new view, and returns its id. It locks the sources, so it needs the privilege of triggers.
+/// Creates the consumer of a new incremental view, and returns its id. It locks the source tables, so the role needs the
+/// `TRIGGER` privilege on them.
 ///
-/// `is_restored`: a dump creates the view. A change of a function or a table may have stopped its maintenance before the
-/// dump. It is then created all the same, and its consumer reports the cause (C1).
+/// `is_restored` is true when a dump creates the view. A changed function or table may have stopped the view's maintenance
+/// before the dump. The view is then created anyway, and its consumer reports the cause (C1).
 pub(super) async fn create_consumer(
     ddl: &DdlContext,
     view: &Collection,
@@ -258,8 +264,9 @@ async fn state(ddl: &DdlContext, id: CollectionId) -> Result<State> {
     Ok(State::of(&row.unwrap_or_default().position))
 }
 
-/// Keeps the buckets of views frozen when a locked time series gets other options. Their consumers may not have seen what
-/// the old retention has deleted. Fails with 2BP01 if frozen buckets would lose their time column.
+/// Keeps the frozen buckets of incremental views frozen when the options of a locked time series change. The views'
+/// consumers may not have seen the rows that the old retention deleted. Fails with 2BP01 if frozen buckets would lose their
+/// time column.
 pub(super) async fn keep_frozen(
     ddl: &DdlContext,
     old: &Collection,
@@ -308,9 +315,11 @@ fn expired_before_us(worker: &Worker, table: &Collection) -> Result<i64> {
     Ok(oldest.unwrap_or(i64::MIN))
 }
 
-/// Moves the consumer of a view that is about to be filled, or emptied. Other materialized views have none.
+/// Repositions the consumer of an incremental view that is about to be filled or emptied. It does nothing for other
+/// materialized views.
 ///
-/// `has_written`: the fill may see rows that the transaction changes again before its commit. These have no events.
+/// `has_written` is true if the fill may see rows that the transaction changes again before it commits. Such row versions
+/// produce no events.
 pub(super) async fn restart(ddl: &DdlContext, view: &Collection, has_written: bool) -> Result<()> {
     let (Some(id), Some(materialized)) = (view.consumer(), &view.materialized) else {
         return Ok(());
@@ -328,7 +337,7 @@ pub(super) async fn restart(ddl: &DdlContext, view: &Collection, has_written: bo
     consumer::set_position(ddl, id, state.at(now)).await
 }
 
-/// The condition of the rows that a refresh of this view keeps; `None` if there are none.
+/// Builds the SQL condition that selects the rows which a refresh of this view keeps. `None` if it keeps no rows.
 pub(super) async fn kept_by_refresh(ddl: &DdlContext, old: &Collection) -> Result<Option<Sql>> {
     let is_populated = old.materialized.as_ref().is_some_and(|m| m.is_populated);
     let Some(id) = old.consumer().filter(|_| is_populated) else {

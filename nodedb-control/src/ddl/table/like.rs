@@ -26,7 +26,7 @@ use crate::ddl::change::DdlContext;
 /// A `CREATE TABLE` without LIKE, and the indexes that are to be made for it.
 pub struct Expanded {
     pub table: CreateTable,
-    /// Each with its comments.
+    /// The indexes to create on the new table, each with its comments.
     pub indexes: Vec<(CreateIndex, Comments)>,
     /// The comments of columns, by their names, and of the table's parts.
     columns: Vec<(String, String)>,
@@ -36,7 +36,7 @@ pub struct Expanded {
 }
 
 impl Expanded {
-    /// Gives a new table and the indexes that its constraints make the comments that were copied.
+    /// Attaches the comments that `LIKE` has copied to the new table and to the indexes of its constraints.
     pub fn describe(self, table: &mut Collection, indexes: &mut [Index]) {
         table.comments = self.parts;
         for (name, text) in self.columns {
@@ -53,7 +53,7 @@ impl Expanded {
     }
 }
 
-/// Puts definitions in the place of each LIKE.
+/// Replaces each `LIKE` clause of a `CREATE TABLE` with the definitions that it copies.
 pub fn expand(create: &CreateTable, ddl: &DdlContext) -> Result<Expanded> {
     let mut expanded = Expanded {
         table: create.clone(),
@@ -107,10 +107,10 @@ pub fn expand(create: &CreateTable, ddl: &DdlContext) -> Result<Expanded> {
     Ok(expanded)
 }
 
-/// What is copied from a table.
+/// Copies parts of a source table's definition to another table, as `LIKE` does.
 pub(super) struct Copied<'a> {
     pub source: &'a Arc<Collection>,
-    /// Of the new table.
+    /// The name of the new table.
     pub name: &'a RelationName,
     pub options: &'a [&'a str],
     pub ddl: &'a DdlContext,
@@ -121,7 +121,7 @@ impl Copied<'_> {
         self.options.contains(&option)
     }
 
-    /// A stored expression of the source, for the new table.
+    /// Parses a stored expression of the source table, and makes it refer to the new table.
     pub fn expression(&self, text: &str) -> Result<Expr> {
         let rename = Rename {
             table: self.source.name.clone(),
@@ -190,7 +190,7 @@ impl Copied<'_> {
         Ok(constraints)
     }
 
-    /// The constraint that has made an index.
+    /// Reconstructs the unique or exclusion constraint that an index of the source table backs.
     pub fn constraint_of(&self, index: &Index) -> Result<Constraint> {
         let (create, exclusion) = (self.index(index)?, index.properties.exclusion.as_ref());
         let kind = match exclusion.filter(|exclusion| !exclusion.is_unique) {
@@ -250,7 +250,7 @@ impl Copied<'_> {
         }
     }
 
-    /// The statement that makes such an index on the new table.
+    /// Builds the `CREATE INDEX` that repeats an index of the source table on the new table.
     pub fn index(&self, index: &Index) -> Result<CreateIndex> {
         let element = |(at, column): (usize, &usize)| {
             let (column, order) = (&self.source.columns[*column], index.declared_order(at));
@@ -290,7 +290,8 @@ impl Copied<'_> {
         })
     }
 
-    /// Those that no constraint makes. They get names of their own.
+    /// Returns statements that copy the source table's indexes, except those that back constraints. The copies get new
+    /// names.
     fn indexes(&self) -> Result<Vec<(CreateIndex, Comments)>> {
         let mut indexes = Vec::new();
         if !self.has("indexes") {

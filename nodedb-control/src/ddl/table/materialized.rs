@@ -33,7 +33,8 @@ use crate::write::staged;
 const QUERY: &str = "\0the query of the materialized view";
 const NEW_ROWS: &str = "\0the new rows of the materialized view";
 
-/// Returns the number of rows, unless it is created without data or skipped. `is_loading`: a superuser loads a dump.
+/// Runs `CREATE MATERIALIZED VIEW`. Returns the number of rows too, unless the view is created without data or skipped.
+/// `is_loading` is true while a superuser loads a dump.
 pub async fn create(
     ddl: &DdlContext,
     statement: &CreateMaterializedView,
@@ -110,7 +111,8 @@ fn collection_of(
     })
 }
 
-/// A private catalog with a plain view of a materialized view's query, and the name of that view.
+/// Returns a private copy of the catalog in which a materialized view's query is a plain view, and the name of that plain
+/// view.
 pub(crate) fn with_query(catalog: &Snapshot, of: &Collection) -> Result<(Snapshot, Sql)> {
     let query = View {
         name: of.name.beside(QUERY),
@@ -125,8 +127,8 @@ pub(crate) fn with_query(catalog: &Snapshot, of: &Collection) -> Result<(Snapsho
     ))
 }
 
-/// Writes the rows of a materialized view's query to `new`, which has its definition and which no other session knows.
-/// Returns their number. The frozen buckets of an incremental view are copied instead.
+/// Runs a materialized view's query, writes the rows to `new`, and returns their number. `new` has the view's definition,
+/// and no other session sees it yet. The frozen buckets of an incremental view are copied, not recomputed.
 pub(super) async fn fill(ddl: &DdlContext, new: &Collection, report: impl Fn(u64)) -> Result<u64> {
     let old = ddl.catalog().collection(&new.name).cloned();
     let kept = match old.filter(|old| old.id != new.id) {
@@ -314,7 +316,7 @@ pub(crate) fn not_materialized(name: &RelationName) -> Failure {
     Failure::new(SqlState::WrongObjectType, message)
 }
 
-/// Fails unless an operation of `ALTER` suits the collection. A materialized view can only get other names.
+/// Fails if the collection is a materialized view and the `ALTER` operation is anything but renaming it or a column.
 pub(super) fn check_operation(of: &Collection, operation: &Operation) -> Result<()> {
     match operation {
         _ if of.materialized.is_none() => Ok(()),

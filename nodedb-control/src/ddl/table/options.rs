@@ -29,29 +29,28 @@ const ENGINES: &[(Engine, &[&str])] = &[
     ),
 ];
 
-/// What a list of options says.
+/// A parsed list of table options, from `WITH`, `SET` or `RESET`.
 #[derive(Default, Debug, PartialEq)]
 pub struct Given {
     /// Whether writes of the table's rows are in the audit log.
     pub is_audited: Option<bool>,
     pub engine: Option<Engine>,
-    /// `history_retention`. `RESET` gives it no value.
+    /// The option `history_retention`, if the list has it. It is `Some(None)` for `RESET`.
     pub history_retention: Option<Option<String>>,
     /// The engine is `array`, whose tables are columnar.
     pub is_array: bool,
-    /// Options of the engine with their values, in the order of their names. Those that `RESET` names are
-    /// not among them.
+    /// The engine-specific options with their values, sorted by name. Options that `RESET` names are not included.
     pub of_engine: Vec<(String, String)>,
-    /// The names of all options of the engine that the list has.
+    /// The names of all engine-specific options in the list.
     pub names_of_engine: Vec<String>,
     /// PostgreSQL's storage parameters. Those that `RESET` names have no value.
     pub storage: Vec<(String, Option<String>)>,
-    /// The same for the options of sync.
+    /// The sync options. An option that `RESET` names has no value.
     pub sync: Vec<(String, Option<String>)>,
 }
 
 impl Given {
-    /// Changes a table's storage parameters and its options of sync as the list says.
+    /// Applies the storage parameters and sync options of this list to a table.
     pub fn store(&self, table: &mut Collection) -> Result<()> {
         super::sync::configure(table, &self.sync)?;
         let mut given = self.storage.iter();
@@ -61,7 +60,7 @@ impl Given {
     }
 }
 
-/// Reads the options of `WITH` or `SET`. `engine`: the table's, unless they name one.
+/// Parses the options of `WITH` or `SET`. `engine` is the table's engine, which applies unless the options name one.
 pub fn set(options: &[(String, String)], engine: Engine) -> Result<Given> {
     read(
         options.iter().map(|(name, value)| (name, Some(value))),
@@ -69,7 +68,7 @@ pub fn set(options: &[(String, String)], engine: Engine) -> Result<Given> {
     )
 }
 
-/// The same for the names of `RESET`.
+/// Parses the option names of `RESET` for a table with the given engine.
 pub fn reset(names: &[String], engine: Engine) -> Result<Given> {
     read(names.iter().map(|name| (name, None)), engine)
 }

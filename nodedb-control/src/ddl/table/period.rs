@@ -121,7 +121,7 @@ pub(super) fn check(table: &Collection) -> Result<()> {
         .with_hint("Use DROP PERIOD FOR first."))
 }
 
-/// Replaces the keys with `WITHOUT OVERLAPS` in the definition of a new table.
+/// Replaces each `WITHOUT OVERLAPS` key in a `CREATE TABLE` with the constraints that implement it.
 pub fn expand(create: &mut CreateTable, catalog: &Snapshot) -> Result<()> {
     if !create
         .constraints
@@ -145,7 +145,7 @@ pub fn expand(create: &mut CreateTable, catalog: &Snapshot) -> Result<()> {
     Ok(())
 }
 
-/// The constraints that one stands for: itself, unless it has `WITHOUT OVERLAPS`.
+/// Expands a `WITHOUT OVERLAPS` key into the constraints that implement it. Any other constraint is returned unchanged.
 pub(super) fn without_overlaps(
     table: &Collection,
     constraint: Constraint,

@@ -45,7 +45,7 @@ impl Prediction {
     }
 }
 
-/// The lines of the answer.
+/// Runs `EXPLAIN ALTER TABLE`, and returns the lines of its output.
 pub async fn preview(
     ddl: &DdlContext,
     table: &RelationName,

@@ -128,7 +128,7 @@ pub(super) async fn alter(
     Ok(Outcome::Done)
 }
 
-/// Keeps the properties of a table right when an index gets another name, or is dropped.
+/// Updates the table properties that name an index when that index is renamed to `new`, or dropped (`None`).
 pub(in crate::ddl) async fn follow_index(
     ddl: &DdlContext,
     index: &Index,

@@ -17,14 +17,14 @@ use crate::ddl::change::DdlContext;
 /// A policy, by its table and its name.
 pub type PolicyName = (RelationName, String);
 
-/// A name that an operation gives.
+/// The new name that an `ALTER TABLE` operation introduces: that of an added column, a renamed column or the renamed table.
 pub enum NewName {
     Added(String),
     Renamed(String),
     Table(String),
 }
 
-/// What the readers of a table meant before an operation.
+/// Records how the views and row policies that read a table were resolved before an `ALTER TABLE` operation.
 pub struct Readers {
     table: RelationName,
     /// The table's name after the operation.
@@ -41,7 +41,8 @@ pub struct Readers {
 }
 
 impl Readers {
-    /// The caller holds the table, so no reader is created meanwhile.
+    /// Records the views and policies that read `table`. The caller must have locked the table, so that no new reader is
+    /// created meanwhile.
     pub fn of(ddl: &DdlContext, table: &Collection, new_name: Option<NewName>) -> Readers {
         let catalog = ddl.catalog();
         let is_read = |reads: &[(RelationName, usize)]| reads.iter().any(|r| r.0 == table.name);
@@ -87,7 +88,7 @@ impl Readers {
         }
     }
 
-    /// Whether a view binds no more, or gives other types.
+    /// Whether a view no longer binds, or now has different column types.
     pub fn is_view_retyped(&self, ddl: &DdlContext, view: &Arc<View>) -> bool {
         let before = self.view_types.iter().find(|(id, _)| *id == view.id);
         types_of(ddl, view).is_none_or(|types| match before {
@@ -181,7 +182,7 @@ fn is_view_resolved(ddl: &DdlContext, view: &View) -> bool {
     again.is_ok_and(|again| again.query == view.query)
 }
 
-/// The same for the conditions of a policy.
+/// Whether creating the policy again from its stored conditions would store the same text.
 fn is_policy_resolved(ddl: &DdlContext, table: &Arc<Collection>, policy: &Policy) -> bool {
     let mut conditions = [&policy.using, &policy.check].into_iter().flatten();
     conditions.all(|condition| {

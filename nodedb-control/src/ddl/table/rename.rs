@@ -109,7 +109,8 @@ async fn replace(
     Ok(())
 }
 
-/// The other tables whose policies read the renamed one, locked, with the new name in their policies.
+/// Locks the other tables whose policies read the renamed table, and returns their definitions with the new name in these
+/// policies.
 pub async fn others_renamed(
     ddl: &DdlContext,
     renamed: CollectionId,
@@ -153,7 +154,7 @@ fn renamed_policies(ddl: &DdlContext, of: &Arc<Collection>, rename: &Rename) -> 
     Ok(policies)
 }
 
-/// Takes a name that no relation has, in place of another.
+/// Reserves the relation name `new` and releases `old`. Fails with 42P07 if `new` is taken.
 pub async fn relation(
     ddl: &DdlContext,
     old: &RelationName,
@@ -167,7 +168,7 @@ pub async fn relation(
     ddl.unname(vec![old.clone()]).await
 }
 
-/// The name of a relation in another schema. Fails with 3F000 if there is no such schema.
+/// Returns the name that a relation gets when it moves to `schema`. Fails with 3F000 if there is no such schema.
 pub fn moved(ddl: &DdlContext, name: &RelationName, schema: &str) -> Result<RelationName> {
     let new = ddl
         .catalog()
@@ -225,7 +226,7 @@ pub async fn table(
     Ok(Outcome::Done)
 }
 
-/// Gives the new name to the views and policies that read a view or a sequence. `store` changes that relation itself.
+/// Renames a view or a sequence in the views and policies that read it. `store` must rename the relation itself.
 pub async fn with_readers(
     ddl: &DdlContext,
     rename: &Rename,
@@ -370,7 +371,7 @@ pub async fn move_object(
     }
 }
 
-/// `ALTER INDEX … RENAME`, also of the index behind a primary key.
+/// Runs `ALTER INDEX … RENAME`. It also accepts the index of a primary key.
 pub async fn index(
     ddl: &DdlContext,
     old: &RelationName,

@@ -19,8 +19,8 @@ fn has_rules(table: &&Arc<Collection>) -> bool {
     !table.checks.is_empty() || columns.any(|own| own.is_generated || own.domain.is_some())
 }
 
-/// Locks the tables that test values against a domain whose constraints mean something else than in `before`, and fails
-/// unless their rows pass. The caller has locked the domains.
+/// Locks and revalidates the tables that use a domain whose constraints have changed their meaning since `before`. Fails if
+/// a row violates them. The caller must have locked the domains.
 pub(in crate::ddl) async fn after_domain_change(
     ddl: &DdlContext,
     before: &Arc<Snapshot>,
@@ -38,8 +38,8 @@ pub(in crate::ddl) async fn after_domain_change(
     Ok(())
 }
 
-/// Fails unless the rows pass the check constraints among the `callers` of a locked function that has another definition
-/// than in `before`.
+/// Revalidates the check constraints among `callers` after a locked function was redefined, and fails if a row violates
+/// one. `before` is the catalog with the function's old definition.
 pub(super) async fn after_function_change(
     ddl: &DdlContext,
     before: &Arc<Snapshot>,
@@ -107,7 +107,7 @@ pub(in crate::ddl) async fn after_type_change(
     Ok(())
 }
 
-/// A query that fails with 23502 or 23514 if a value of a column is not one of its domain.
+/// Builds a query that fails with 23502 or 23514 if a value in the column at `at` violates the column's domain.
 pub fn domain_query(catalog: &Snapshot, table: &Collection, at: usize) -> Result<Sql> {
     let column = &table.columns[at];
     let domain = column.domain.and_then(|id| catalog.type_by_id(id));
@@ -120,7 +120,7 @@ pub fn domain_query(catalog: &Snapshot, table: &Collection, at: usize) -> Result
     ))
 }
 
-/// Whether a query has failed because a value is not one of a domain.
+/// Whether a failure has the SQLSTATE of a domain violation: 23502 (not null) or 23514 (check).
 pub fn is_violation(failure: &Failure) -> bool {
     matches!(
         failure.code(),

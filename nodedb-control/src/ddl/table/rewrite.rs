@@ -44,18 +44,20 @@ use crate::persist::store;
 /// The old collection's name in the private catalog of the copy. No name of a user has a NUL.
 const SOURCE: &str = "\0the table before the rewrite";
 
-/// Columns and the SQL of their values in terms of the old rows; other columns get their defaults.
+/// Pairs of a column position and the SQL expression that computes its new value from the old row. Columns that are not
+/// listed get their defaults.
 pub type Values = Vec<(usize, Sql)>;
 
-/// The values of columns as they are; generated ones are computed again.
+/// Returns the [`Values`] that copy these columns unchanged. Generated columns are left out, so they are computed again.
 pub fn same(collection: &Collection, columns: impl Iterator<Item = usize>) -> Values {
     let value = |at: usize| (at, Sql::name(&collection.columns[at].name));
     let given = columns.filter(|at| !collection.columns[*at].is_generated);
     given.map(value).collect()
 }
 
-/// Puts a collection as `new` defines it in the place of `old`, which the transaction has alone. It gets an
-/// id of its own; positions of columns mean the same in both. `values`: `None` leaves it without rows.
+/// Rewrites a table: replaces `old` with a collection that has the definition `new` and a new id. The transaction must have
+/// exclusive access to `old`, and column positions must match in both. `values` computes the copied rows, and `None` leaves
+/// the table empty.
 pub async fn replace(
     ddl: &DdlContext,
     old: &Arc<Collection>,
@@ -66,8 +68,8 @@ pub async fn replace(
     rebuild(ddl, old, new, values.map_or(Rows::None, Rows::Copied), stop).await
 }
 
-/// Like [`replace`], for a statement that gives the rows no values of its own. The table's expressions run as its owner, as
-/// they do in PostgreSQL's `CREATE INDEX` (S3).
+/// Rewrites a table like [`replace`], for a statement that supplies no new values. The table's expressions run as its
+/// owner, as they do in PostgreSQL's `CREATE INDEX` (S3).
 pub async fn as_owner(
     ddl: &DdlContext,
     old: &Arc<Collection>,
@@ -85,16 +87,16 @@ pub async fn as_owner(
     replace(&owner, old, new, Some(&same(old, old.kept())), stop).await
 }
 
-/// The rows of a collection that replaces another.
+/// The source of the rows that fill the new collection in a table rewrite.
 #[derive(Clone, Copy)]
 pub(super) enum Rows<'v> {
     None,
     Copied(&'v Values),
-    /// Those that the query of the materialized view returns.
+    /// The rows come from the query of the materialized view.
     OfQuery,
 }
 
-/// [`replace`], with any of these.
+/// Rewrites a table like [`replace`], and fills the new collection as `rows` specifies.
 pub(super) async fn rebuild(
     ddl: &DdlContext,
     old: &Arc<Collection>,
@@ -188,7 +190,8 @@ pub(in crate::ddl) async fn create_hidden(
     Ok(new)
 }
 
-/// Copies the rows, as the change's transaction sees them. `rest`: what follows the old table in the query.
+/// Copies the rows of `old` that the transaction sees into `new`. `rest` is the SQL that follows the old table's name in
+/// the copying query.
 pub(super) async fn fill(
     ddl: &DdlContext,
     (old, rest): (&Collection, &Sql),
@@ -268,8 +271,8 @@ pub(super) async fn fill(
     .map(drop)
 }
 
-/// Writes the rows of an `INSERT … SELECT` to a collection that nobody else knows yet, in commits of their
-/// own; gives their number.
+/// Runs an `INSERT … SELECT` into a collection that no other session can see yet, and returns the number of rows. The rows
+/// are written in separate commits, outside of the transaction.
 pub(super) async fn copy(
     ddl: &DdlContext,
     run_as: &RunAs,
@@ -315,7 +318,7 @@ pub(super) async fn copy(
     Ok(done)
 }
 
-/// `CREATE TABLE … AS`: a new collection with the rows of a query; gives their number.
+/// Runs `CREATE TABLE … AS`: creates a collection and fills it from a query. Returns the outcome and the number of rows.
 pub async fn create_as(
     ddl: &DdlContext,
     collection: Collection,
@@ -368,7 +371,8 @@ pub fn insert_of(table: &RelationName, query: Box<ast::Query>) -> Result<ast::St
     Ok(insert)
 }
 
-/// Refuses rows that are committed beside the transaction to one that would not see them.
+/// Fails with 0A000 if the transaction keeps one snapshot for all its statements. It would not see the rows that a rewrite
+/// writes in separate commits.
 pub(super) fn check_snapshot(ddl: &DdlContext) -> Result<()> {
     match ddl.command.transaction_ref.keeps_snapshot {
         false => Ok(()),
@@ -429,7 +433,8 @@ async fn put_in_place(
     sequence::follow(ddl, old.id, new.id, stop).await
 }
 
-/// What `ADD PRIMARY KEY` says of a row that has a NULL there.
+/// Rewords a not-null violation as the "contains null values" error of `ADD PRIMARY KEY`. Other failures are returned
+/// unchanged.
 pub fn nulls_in(collection: &Collection, failure: Failure) -> Failure {
     let column = failure.object().column.clone();
     let Some(column) = column.filter(|_| failure.code() == SqlState::NotNullViolation) else {
@@ -444,7 +449,7 @@ pub fn nulls_in(collection: &Collection, failure: Failure) -> Failure {
     })
 }
 
-/// `TRUNCATE`: each table gets an empty one in its place.
+/// Runs `TRUNCATE`, which replaces each table with an empty one.
 pub async fn truncate(
     ddl: &DdlContext,
     names: Vec<RelationName>,
@@ -466,7 +471,7 @@ pub async fn truncate(
     Ok(Outcome::noted(notices))
 }
 
-/// The tables that a `TRUNCATE` names. Fails with 42809 for `ONLY` a partitioned table.
+/// Resolves the table names of a `TRUNCATE`. Fails with 42809 if `ONLY` is used with a partitioned table.
 pub fn truncated(
     catalog: &Snapshot,
     tables: &[(ast::ObjectName, bool)],

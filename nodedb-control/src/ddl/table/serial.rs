@@ -17,7 +17,7 @@ use crate::catalog::serial::literal;
 
 pub use crate::catalog::serial::{called, kept, new};
 
-/// A column that is to get a sequence.
+/// A serial or identity column, for which a sequence must be created.
 pub struct SerialColumn {
     pub(super) column: usize,
     pub(super) identity: Option<Identity>,
@@ -48,7 +48,8 @@ fn serial_type(written: &ast::DataType) -> Option<ast::DataType> {
     })
 }
 
-/// A `CREATE TABLE` with plain columns in place of those that get a sequence, and these.
+/// Replaces the serial and identity columns of a `CREATE TABLE` with plain columns. Returns the changed statement and the
+/// list of replaced columns.
 pub fn expand(create: &CreateTable) -> Result<(CreateTable, Vec<SerialColumn>)> {
     let mut plain = create.clone();
     let mut found = Vec::new();
@@ -98,7 +99,8 @@ pub fn expand(create: &CreateTable) -> Result<(CreateTable, Vec<SerialColumn>)> 
     Ok((plain, found))
 }
 
-/// The sequences of a new table's columns, their ids still to be drawn. The columns get their defaults.
+/// Builds the sequences for a new table's serial and identity columns, and sets the columns' defaults. The ids of the
+/// sequences are not allocated yet.
 pub fn sequences(
     collection: &mut Collection,
     columns: &[SerialColumn],

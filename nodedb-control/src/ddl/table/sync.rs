@@ -11,7 +11,7 @@ use super::columns;
 use crate::catalog::Snapshot;
 use crate::catalog::sync::shared_columns;
 
-/// In the order in which they are applied.
+/// The names of a table's sync options, in the order in which they are applied.
 pub(super) const OPTIONS: [&str; 3] = ["sync", "sync_counters", "sync_retention"];
 /// A longer retention is as good as an endless one, and its microseconds still fit.
 const RETENTION_SECONDS_MAX: i128 = 1 << 40;
@@ -51,7 +51,7 @@ fn retention_seconds(value: &str) -> Result<u64> {
     }
 }
 
-/// Applies options. Those that `RESET` names have no value.
+/// Applies sync options to a table's definition. An option that `RESET` names has no value.
 pub(super) fn configure(table: &mut Collection, given: &[(String, Option<String>)]) -> Result<()> {
     let mut synced = table.properties.synced.clone();
     for (name, value) in OPTIONS
@@ -82,8 +82,8 @@ pub(super) fn configure(table: &mut Collection, given: &[(String, Option<String>
     Ok(())
 }
 
-/// Makes the foreign keys of a table `NOT VALID` that lead from or to a replica's table. Pulled rows are not checked against
-/// them, so neither the planner nor the load of a dump may rely on them (C1).
+/// Marks a table's foreign keys as `NOT VALID` if they lead from or to a subscribed table. Pulled rows are not checked
+/// against them, so neither the planner nor the load of a dump may rely on them (C1).
 pub(in crate::ddl) fn invalidate_references(table: &mut Collection, catalog: &Snapshot) {
     let is_replica = |table: &Collection| table.properties.subscribed.is_some();
     let is_from_replica = is_replica(table);
@@ -93,7 +93,8 @@ pub(in crate::ddl) fn invalidate_references(table: &mut Collection, catalog: &Sn
     }
 }
 
-/// Forgets the counters that were dropped, and fails unless the table can take its part in sync. `epoch` gives a new one.
+/// Fails if a synced or subscribed table has a definition that sync does not support, and removes dropped columns from its
+/// sync counters. `epoch` supplies a new sync epoch if the table needs one.
 pub(in crate::ddl) fn fit(table: &mut Collection, epoch: impl FnOnce() -> u64) -> Result<()> {
     if !table.properties.takes_part_in_sync() {
         return Ok(());
@@ -155,8 +156,8 @@ pub(in crate::ddl) fn fit(table: &mut Collection, epoch: impl FnOnce() -> u64) -
     Ok(())
 }
 
-/// Fails with 42501 if the change makes a subscription read another column. Its login may have more rights on the server
-/// than the table's owner is meant to use.
+/// Fails with 42501 if the change would make a subscription read a different or additional column. The subscription's login
+/// may have more privileges on the server than the table's owner is meant to use.
 pub(super) fn refuse_new_columns(old: &Collection, new: &Collection) -> Result<()> {
     if new.properties.subscribed.is_none() {
         return Ok(());
@@ -176,7 +177,8 @@ pub(super) fn refuse_new_columns(old: &Collection, new: &Collection) -> Result<(
     }
 }
 
-/// Fails with 0A000 for a subscribed table: its rows would change without the server.
+/// Fails with 0A000 if the table is subscribed, because the operation `what` would change its rows without telling the
+/// server.
 pub(super) fn refuse_subscribed(table: &Collection, what: &str) -> Result<()> {
     match &table.properties.subscribed {
         Some(own) => Err(Failure::unsupported(format!("{what} a subscribed table"))
@@ -185,7 +187,8 @@ pub(super) fn refuse_subscribed(table: &Collection, what: &str) -> Result<()> {
     }
 }
 
-/// Prepares the definition that a rewrite gives to a table. Stamps stay valid if it keeps its rows and their keys.
+/// Adjusts the sync properties in `new` for a table rewrite. The sync stamps stay valid only if the table keeps its rows
+/// and their keys.
 pub(super) fn rewrite(old: &Collection, new: &mut Collection, keeps_rows: bool) -> Result<()> {
     let key = |table: &Collection| {
         Vec::from_iter(

@@ -7,13 +7,13 @@ use nodedb_types::{Collection, Column, DataType, Engine, Failure, Result, SqlSta
 
 use super::columns::dropped;
 
-/// The column with the time of a row.
+/// The name of the option that says which column holds a row's time.
 pub const TIME_COLUMN: &str = "time_column";
-/// The span of time whose rows expire together.
+/// The name of the option that sets the time span whose rows expire together.
 pub const PERIOD: &str = "period";
-/// How old rows get.
+/// The name of the option that sets how long rows are kept.
 pub const RETENTION: &str = "retention";
-/// Whether a point in line protocol is merged with an earlier one that has the same tags and the same time.
+/// The name of the option that merges a line protocol point with an earlier point that has the same tags and the same time.
 pub const MERGE_POINTS: &str = "merge_points";
 
 /// The column that a table gets whose rows have an age and no column for it.
@@ -31,7 +31,7 @@ pub fn time_column(collection: &Collection) -> Option<usize> {
     option(collection, TIME_COLUMN).and_then(|name| collection.column(name))
 }
 
-/// How old rows get, if that has a limit.
+/// Returns how long the rows of a time series are kept, or `None` if there is no limit.
 pub fn retention(collection: &Collection) -> Result<Option<Interval>> {
     interval(collection, RETENTION)
 }
@@ -69,8 +69,8 @@ fn interval(collection: &Collection, name: &str) -> Result<Option<Interval>> {
     }
 }
 
-/// A new table whose rows have an age gets a column with the time of their insert, unless the definition says which
-/// column has the time.
+/// Adds a column for the insert time to a new time series that has a retention or a period, unless its options name a time
+/// column.
 pub fn complete(collection: &mut Collection) -> Result<()> {
     let is_aged = option(collection, RETENTION)
         .or(option(collection, PERIOD))
@@ -97,8 +97,8 @@ pub fn complete(collection: &mut Collection) -> Result<()> {
     apply(collection)
 }
 
-/// Checks the options of a table, and gives it the key of points or takes that away as they say. The rows of a table
-/// whose key has changed must be written again.
+/// Checks the options of a time series, and adds or removes the hidden key that `merge_points` needs. If the key has
+/// changed, the caller must rewrite the table.
 pub fn apply(collection: &mut Collection) -> Result<()> {
     let mut options = collection.options.iter_mut();
     if let Some((_, value)) = options.find(|(name, _)| name == MERGE_POINTS) {
@@ -137,7 +137,7 @@ fn merges_points(collection: &Collection) -> bool {
     option(collection, MERGE_POINTS) == Some("true")
 }
 
-/// The 0A000 for a primary key of a table that merges points.
+/// Returns the 0A000 error for declaring a primary key on a table that merges points.
 pub fn key_beside_points() -> Failure {
     Failure::unsupported("a primary key in a table that merges points").with_hint(format!(
         "Use a unique constraint, or set {MERGE_POINTS} to false."
@@ -195,7 +195,7 @@ pub fn check(collection: &Collection) -> Result<()> {
     }
 }
 
-/// Options that mean the same once a column is called otherwise.
+/// Updates the option `time_column` of a time series when the column `old` is renamed to `new`.
 pub fn rename(collection: &mut Collection, old: &str, new: &str) {
     for (name, value) in &mut collection.options {
         if collection.engine == Engine::Timeseries && name == TIME_COLUMN && value == old {

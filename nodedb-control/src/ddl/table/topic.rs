@@ -167,7 +167,7 @@ pub(super) fn check(table: &Collection) -> Result<()> {
     super::create::refuse(table.is_topic() && is_in_tree, "partitioning with a topic")
 }
 
-/// Fails unless an operation of `ALTER` suits the collection.
+/// Fails if the collection is a topic and the `ALTER` operation is anything but a rename or a change of options.
 pub(super) fn check_operation(of: &Collection, operation: &Operation) -> Result<()> {
     match operation {
         _ if !of.is_topic() => Ok(()),

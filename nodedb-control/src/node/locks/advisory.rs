@@ -16,10 +16,10 @@ use nodedb_types::{DatabaseId, Result, SessionId, TxnId};
 use super::view::{Request, Target};
 use crate::node::Node;
 
-/// Each database has its own advisory locks.
+/// Identifies an advisory lock. It includes the database, because each database has its own advisory locks.
 pub(crate) type Key = (DatabaseId, AdvisoryKey);
 
-/// A session as locks know it.
+/// A session in its role as the owner of advisory locks.
 #[derive(Debug)]
 pub struct Owner {
     session: SessionId,
@@ -44,17 +44,18 @@ impl Owner {
         })
     }
 
-    /// The number of locks that it holds.
+    /// The number of advisory locks that the session holds.
     pub(crate) fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Fails with 53200 if its role has no memory for one more lock.
+    /// Fails with 53200 if the session's role has no memory left for one more lock.
     pub(crate) fn check_memory(&self) -> nodedb_types::Result<()> {
         Charge::new(self.account.clone()).add(LOCK_BYTES)
     }
 
-    /// Its node in the wait-for graph. Transaction ids count up from 0, so these count down.
+    /// Returns the id that stands for the session in the wait-for graph. These ids count down from the maximum, because
+    /// transaction ids count up from 0.
     pub(crate) fn name(&self) -> TxnId {
         TxnId(u64::MAX - self.session.0)
     }
@@ -69,7 +70,8 @@ impl Owner {
         self.txn.store(txn, Ordering::Relaxed);
     }
 
-    /// The same for a transaction of one statement, until what this gives is dropped.
+    /// Records `txn` as the session's current transaction until the returned guard is dropped. It is meant for
+    /// single-statement transactions.
     pub fn within(self: &Arc<Self>, txn: TxnId) -> WithinTxn {
         self.set_txn(Some(txn));
         WithinTxn(self.clone())
@@ -237,7 +239,7 @@ impl Advisory {
     }
 }
 
-/// A lock that a session has once, until this is dropped.
+/// One acquisition of an advisory lock by a session. Dropping it releases that acquisition.
 pub struct Held {
     node: Arc<Node>,
     owner: Arc<Owner>,
@@ -301,7 +303,7 @@ pub(crate) fn try_lock(
         .then(|| Held::new(node.clone(), owner.clone(), key, is_shared))
 }
 
-/// Acquires a lock, in the order of arrival.
+/// Waits for an advisory lock and acquires it. Waiters are served in the order of arrival.
 pub(crate) async fn wait(node: Arc<Node>, owner: Arc<Owner>, key: Key, is_shared: bool) -> Held {
     let turn = {
         let mut all = node.advisory.lock();

@@ -9,7 +9,7 @@ use nodedb_types::{CollectionId, Result, SessionId, TxnId};
 
 use super::view::{Request, Target};
 
-/// Stands for all statements that are no part of a transaction.
+/// The transaction id under which statements outside of a transaction hold table locks.
 pub(crate) const NO_TRANSACTION: TxnId = TxnId(0);
 
 #[derive(Default)]
@@ -94,7 +94,7 @@ impl TableLocks {
         all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a lock, or returns a wait for the next release.
+    /// Tries to take a table lock. If it conflicts, the error holds a handle for waiting until the next release.
     pub(crate) fn enter(
         &self,
         collection: CollectionId,
@@ -156,7 +156,8 @@ impl TableLocks {
             .is_some_and(|lock| lock.taken.is_some())
     }
 
-    /// The locks that transactions hold, each transaction as a lock of its own, and the locks that are awaited.
+    /// Lists the held and the awaited table locks for `pg_locks`. Each transaction also appears as the holder of a lock on
+    /// its own id.
     pub(super) fn requests(&self) -> Vec<Request> {
         let request = |target, session, is_exclusive, is_granted| Request {
             target,

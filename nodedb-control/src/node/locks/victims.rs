@@ -23,7 +23,8 @@ impl Victims {
             .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// To be read before the wait-for graph, and given to [`Victims::enter`].
+    /// Returns a counter of the victims that have released their locks. Read it before collecting the wait-for graph, and
+    /// pass it to [`Victims::enter`].
     pub(crate) fn departed(&self) -> u64 {
         self.lock().departed
     }

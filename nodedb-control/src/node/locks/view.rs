@@ -45,7 +45,8 @@ fn requests(node: &Node) -> Vec<Request> {
     all
 }
 
-/// The sessions that hold a lock which a session awaits, or await it exclusively while that one asks for a share.
+/// Returns the process ids of the sessions that block the given session. A blocker holds a conflicting lock, or waits for
+/// the exclusive lock while the given session waits for the shared one.
 pub(in crate::node) fn blockers(node: &Node, process_id: i32) -> Vec<i32> {
     let all = requests(node);
     let is_own = |request: &Request| request.session.0 as i32 == process_id;
@@ -69,7 +70,7 @@ pub(in crate::node) fn blockers(node: &Node, process_id: i32) -> Vec<i32> {
     found
 }
 
-/// The rows that a role sees in a database. Only a superuser sees those of other databases.
+/// Returns the rows of `pg_locks` that a role sees in a database. Only a superuser sees the locks of other databases.
 pub(in crate::node) fn rows(node: &Node, reader: &Authority, catalog: &Snapshot) -> Vec<Fields> {
     let row = |request: Request| {
         let database = node.sessions.activity(request.session)?.database;

@@ -44,7 +44,7 @@ impl Counter {
     }
 }
 
-/// Rows that were written, whether or not their transactions committed.
+/// Counts of written rows, including those of transactions that did not commit.
 #[derive(Default)]
 pub struct Written {
     pub inserted: Counter,
@@ -92,14 +92,15 @@ pub struct TableCounters {
     pub key_lookups: Counter,
     index_scans: Mutex<BTreeMap<IndexId, u64>>,
     pub written: Written,
-    /// As counted for the last statement that showed them.
+    /// The table's row count, as counted for the last statement that showed it.
     pub rows: Counter,
     pub vacuums: Runs,
     pub analyses: Runs,
 }
 
 impl DatabaseCounters {
-    /// Those of a table of `catalog`. Whenever their number doubles, those of dropped tables are discarded.
+    /// Returns the counters of a table in `catalog`, creating them if needed. Whenever the number of tracked tables
+    /// doubles, the counters of dropped tables are discarded.
     pub fn table(&self, table: &Collection, catalog: &Snapshot) -> Arc<TableCounters> {
         let mut tables = lock(&self.tables);
         if !tables.contains_key(&table.first_id()) && tables.len() == tables.capacity() {
@@ -132,7 +133,8 @@ impl DatabaseCounters {
 }
 
 impl TableCounters {
-    /// Counts a scan of an index. At its first one, `exists` tells which other indexes to keep counting.
+    /// Counts a scan of an index. On its first scan, the counters of indexes for which `exists` returns false are
+    /// discarded.
     pub fn scan_index(&self, index: IndexId, exists: impl Fn(IndexId) -> bool) {
         let mut scans = lock(&self.index_scans);
         if !scans.contains_key(&index) {
@@ -141,7 +143,7 @@ impl TableCounters {
         *scans.entry(index).or_default() += 1;
     }
 
-    /// The columns of `pg_stat_user_indexes`. `None`: the primary key.
+    /// Returns the columns of `pg_stat_user_indexes` for an index, or for the primary key if `index` is `None`.
     pub(super) fn index_fields(&self, index: Option<IndexId>) -> Fields {
         let scans = match index {
             Some(index) => lock(&self.index_scans).get(&index).map_or(0, |n| *n as i64),
@@ -184,7 +186,8 @@ pub struct Statistics {
 }
 
 impl Statistics {
-    /// Those of a database. When one is added, those of dropped databases are discarded.
+    /// Returns the counters of a database, creating them if needed. Creating them also discards the counters of dropped
+    /// databases.
     pub fn database(&self, id: DatabaseId, catalogs: &Catalogs) -> Arc<DatabaseCounters> {
         let mut databases = lock(&self.databases);
         if !databases.contains_key(&id) {
@@ -197,12 +200,12 @@ impl Statistics {
 /// The counters of a table and of its database.
 pub type TableAndDatabase = (Arc<TableCounters>, Arc<DatabaseCounters>);
 
-/// The counters that a worker has used. `None` for a collection that is no user's table.
+/// A worker's cache of the table counters that it has used. The entry is `None` for a collection that is not a user table.
 #[derive(Default)]
 pub struct Cache(RefCell<HashMap<CollectionId, Option<TableAndDatabase>>>);
 
 impl Cache {
-    /// Calls `count` with the counters of a table, which `find` looks up if they are not here.
+    /// Calls `count` with the counters of a table and its database. On a cache miss, `find` looks them up.
     pub fn with(
         &self,
         id: CollectionId,

@@ -47,7 +47,8 @@ pub struct Statements {
 }
 
 impl Statements {
-    /// Adds a call that took so many nanoseconds. `text` makes the text of a new entry.
+    /// Records one call of a statement that took `took_ns` nanoseconds. `text` supplies the statement's text if a new entry
+    /// is needed.
     pub fn record(&self, key: Key, took_ns: u64, rows: u64, text: impl FnOnce() -> String) {
         let ms = took_ns as f64 / 1e6;
         let mut part = lock(&self.parts[key.query_id as usize % PARTS]);
@@ -69,7 +70,7 @@ impl Statements {
         entry.squares += deviation * (ms - entry.mean);
     }
 
-    /// Discards the entries with these OIDs of a role and a database and this query id; 0 stands for any.
+    /// Discards the entries that match `only`: a role's OID, a database's OID and a query id. A 0 matches anything.
     pub fn reset(&self, only: [i64; 3], now_us: i64) {
         let differs = |key: &Key| {
             let own = [
@@ -90,8 +91,8 @@ impl Statements {
         }
     }
 
-    /// The rows that a role sees in a database. A superuser sees all. Others see no row of another database, and no
-    /// text of another role.
+    /// Returns the rows of `pg_stat_statements` that a role sees in a database. A superuser sees all. Other roles see no
+    /// rows of other databases, and no query text of other roles.
     pub(in crate::node) fn rows(&self, reader: &Authority, database: DatabaseId) -> Vec<Fields> {
         let mut all = Vec::new();
         for part in &self.parts {

@@ -42,7 +42,7 @@ const FURTHER_LOCK_WAIT: &str = "10ms";
 /// Failures because of its own values after which a row becomes a dead letter.
 const ATTEMPTS: u32 = 2;
 
-/// A row that was pending.
+/// Identifies a row that had a text but no embedding vector when it was found.
 pub struct Pending {
     commit_ts: CommitTs,
     /// The definition that `key` belongs to.
@@ -224,7 +224,7 @@ impl Target {
     }
 }
 
-/// The handler of the embedding with this id.
+/// The consumer handler that computes the vectors of one `EMBED` column.
 pub struct Filler {
     id: CollectionId,
     embedder: Embedder,

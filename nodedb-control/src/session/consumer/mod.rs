@@ -78,22 +78,23 @@ impl<E> Default for Batch<E> {
 
 type Event<H> = <<H as Handler>::Source as Source>::Event;
 
-/// What happens to a batch that keeps failing.
+/// The policy for a batch of events that keeps failing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum OnFailure {
-    /// It is tried until it succeeds.
+    /// The batch is retried until it succeeds.
     Retry,
-    /// It is halved until one event is left, which becomes a dead letter.
+    /// The batch is halved until the failing event is isolated. That event becomes a dead letter.
     IsolateEvent,
-    /// All its events become dead letters.
+    /// All events of the batch become dead letters.
     RejectBatch,
 }
 
-/// How far a handler has come.
+/// The progress that a consumer's handler has made on a batch of events.
 pub enum Applied {
-    /// The first events of the batch; at least one.
+    /// The handler applied this many events from the start of the batch, and at least one.
     Events(usize),
-    /// So many events up to this position, whether they were in the batch or not.
+    /// The handler applied everything up to `position`, including events that were not in the batch. `events` is their
+    /// number.
     Until { position: Position, events: usize },
 }
 

@@ -19,7 +19,8 @@ use crate::node::Worker;
 use crate::session::stream::changes::{Change, Changes};
 
 pub struct Outgoing {
-    /// For a message of a topic, the time when it was published, as a commit timestamp.
+    /// The event's commit timestamp. For a message of a topic, it is the time of publishing, converted to a commit
+    /// timestamp.
     pub commit_ts: CommitTs,
     pub json: String,
 }

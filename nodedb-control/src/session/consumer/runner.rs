@@ -52,7 +52,7 @@ struct Runner<H: Handler> {
     events_max: usize,
     /// Failures since the last success.
     failures: u32,
-    /// Those of them that count towards a dead letter.
+    /// The number of failures since the last success that count towards making a dead letter.
     attempts: u32,
 }
 
@@ -420,7 +420,7 @@ impl<H: Handler> Runner<H> {
     }
 }
 
-/// A function can raise a message of any length.
+/// Returns the failure's message, truncated to 1,024 bytes. A function can raise a message of any length.
 pub(super) fn short_message(failure: &Failure) -> &str {
     let message = failure.message();
     &message[..message.floor_char_boundary(1024)]

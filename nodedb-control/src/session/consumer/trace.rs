@@ -7,7 +7,8 @@ use nodedb_bridge::trace::{Span, SpanKind};
 use crate::catalog::consumer::{Definition, Position};
 use crate::session::Session;
 
-/// Begins them, each with the position of its commit's first event. `positions`: one for each event.
+/// Starts a span for each traced commit in a consumer's batch, and returns each with the index of its commit's first event.
+/// `positions` has one entry for each event.
 pub(super) fn begin(
     session: &Session,
     consumer: &Definition,
@@ -34,7 +35,8 @@ pub(super) fn begin(
     spans
 }
 
-/// Drops the spans of commits that the handler has left for the next batch. The first stays, because it has the work.
+/// Discards the spans of commits that the handler has left for the next batch. The first span always stays, because the
+/// batch's work is recorded under it.
 pub(super) fn keep_applied(spans: &mut Vec<(usize, Span)>, events: usize) {
     let applied = spans.partition_point(|(at, _)| *at < events).max(1);
     for (_, span) in spans.drain(applied.min(spans.len())..) {

@@ -26,7 +26,7 @@ use crate::execute::compute::Computer;
 use crate::session::Session;
 use crate::transaction::routine_calls::{Invocation, TriggerData};
 
-/// The trigger with this id.
+/// The consumer handler that runs the async trigger with this id.
 pub struct AsyncTrigger(pub CollectionId);
 
 type Row = Option<Vec<Value>>;

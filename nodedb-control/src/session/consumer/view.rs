@@ -57,7 +57,8 @@ enum Method {
     Refresh,
 }
 
-/// Gives one event when the view needs a batch: the position from which that batch reads.
+/// The event source of an incremental view. When the view needs a batch, it yields a single event: the position from which
+/// that batch reads.
 pub(super) struct Changes {
     shared: Rc<Shared>,
     feeds: Feeds,

@@ -55,7 +55,7 @@ pub fn columns(with_secrets: bool) -> Arc<[ResultColumn]> {
     )
 }
 
-/// The rows of `SHOW WEBHOOKS`: those that the role owns.
+/// Returns the rows of `SHOW WEBHOOKS`, one for each webhook that the role owns.
 pub fn list(session: &Session, with_secrets: bool) -> Result<Vec<Vec<Value>>> {
     let (catalog, who) = (session.catalog(), session.who());
     if with_secrets && !who.is_superuser {

@@ -18,19 +18,19 @@ use nodedb_types::{DataType, Result, Value};
 
 use super::columns::bad;
 
-/// Reads a value in its binary form, which the protocol's parameters have, too.
+/// A function that decodes a value from PostgreSQL's binary format, which the protocol also uses for parameters.
 pub type ReadBinary = fn(&[u8], &DataType, Encoding) -> Result<Value>;
 
-/// What stands before the first row that is sent.
+/// The header that precedes the first row in the binary `COPY` format.
 pub const HEADER: &[u8; 19] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
-/// What stands behind the last.
+/// The trailer that follows the last row in the binary `COPY` format.
 pub const END: [u8; 2] = (-1_i16).to_be_bytes();
 
 const SIGNATURE_BYTES: usize = 11;
 /// Flags of the upper half change the format.
 const CRITICAL_FLAGS: u32 = 0xffff_0000;
 
-/// Cuts data that come in pieces into rows.
+/// Splits binary `COPY` data, which arrives in arbitrary chunks, into rows.
 #[derive(Default)]
 pub struct Tuples {
     /// From the first row that was not given yet.
@@ -55,7 +55,7 @@ impl Tuples {
         self.buffer.len() - self.start
     }
 
-    /// The number of the row that was given last, from 1 on.
+    /// The 1-based number of the row that was returned last.
     pub fn line(&self) -> u64 {
         self.rows
     }
@@ -65,7 +65,8 @@ impl Tuples {
         bytes.try_into().ok()
     }
 
-    /// The next row with the number of its fields; `None` when there is none, or more data are needed.
+    /// Returns the bytes of the next row, starting with its field count. `None` at the end of the data, or if more data is
+    /// needed.
     pub fn next(&mut self, is_last: bool) -> Result<Option<&[u8]>> {
         if !self.has_begun {
             self.begin()?;

@@ -11,7 +11,7 @@ use nodedb_types::{Collection, Column, DataType, Failure, Result, SqlState, Valu
 use super::binary::{self, ReadBinary, Tuples};
 use super::options::{Header, Options};
 
-/// What has been received and not been read yet.
+/// The buffered input of a `COPY` that has not been split into rows yet.
 pub enum Input {
     Text(Rows),
     Binary(Tuples),
@@ -25,7 +25,7 @@ impl Input {
         }
     }
 
-    /// Adds a piece, cut anywhere. Rows are to be taken out before the next one.
+    /// Appends a chunk of input, which may end in the middle of a row. Read all complete rows before adding the next chunk.
     pub fn add(&mut self, data: &[u8]) {
         match self {
             Input::Text(rows) => rows.add(data),
@@ -33,7 +33,7 @@ impl Input {
         }
     }
 
-    /// Bytes of the row that has not ended yet.
+    /// The number of buffered bytes of the row that is still incomplete.
     pub fn pending_bytes(&self) -> usize {
         match self {
             Input::Text(rows) => rows.pending_bytes(),
@@ -41,7 +41,7 @@ impl Input {
         }
     }
 
-    /// Where the row stands that was given last.
+    /// The line number of the row that was returned last.
     pub fn line(&self) -> u64 {
         match self {
             Input::Text(rows) => rows.line(),
@@ -49,7 +49,7 @@ impl Input {
         }
     }
 
-    /// The next row, for [`Columns::read`]. `is_last`: there is no more data.
+    /// Returns the bytes of the next row, for [`Columns::read`]. `is_last` says that no more data will arrive.
     pub fn next(&mut self, is_last: bool) -> Result<Option<&[u8]>> {
         match self {
             Input::Text(rows) => match is_last {
@@ -61,7 +61,8 @@ impl Input {
     }
 }
 
-/// The type of a column whose values are written as names, such as `regclass`. The `INSERT` looks them up.
+/// Returns a column's catalog type if its values are written as names, as for `regclass`. The `INSERT` resolves these
+/// names.
 pub(super) fn named_type(column: &Column) -> Option<CatalogType> {
     column.shown_as.filter(|of| {
         matches!(
@@ -75,12 +76,12 @@ pub(super) fn named_type(column: &Column) -> Option<CatalogType> {
 #[derive(Clone)]
 pub struct Columns {
     pub collection: Arc<Collection>,
-    /// Theirs in the collection.
+    /// The position in the collection of each column of the `COPY`.
     pub positions: Vec<usize>,
     pub options: Options,
     pub style: Style,
     pub read_binary: ReadBinary,
-    /// The row with the columns' names is still to come.
+    /// How to treat the header row, as long as it has not been read. Afterwards it is `Header::None`.
     pub header: Header,
 }
 
@@ -95,7 +96,7 @@ impl Columns {
         named_type(column).map_or(&column.data_type, |_| &DataType::Text(None))
     }
 
-    /// Reads the values of a row; false for one that is none.
+    /// Decodes an input row into `values`. Returns false for the header row, which has no values.
     pub fn read(&mut self, row: &[u8], values: &mut Vec<Value>) -> Result<bool> {
         values.clear();
         let Some(dialect) = &self.options.dialect else {

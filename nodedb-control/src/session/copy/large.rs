@@ -9,7 +9,7 @@ use super::columns::Input;
 use crate::execute::compute::offload;
 
 impl CopyIn {
-    /// Makes a row from the values of its columns, which are taken. The maker has it afterwards.
+    /// Builds a row, moving its column values out of `values`. The finished row is left in the row maker.
     pub(super) async fn make(&mut self, values: &mut [Value]) -> Result<()> {
         if self.takes_cells() {
             return budget::scope(|| self.maker.make(values).map(drop));
@@ -40,7 +40,8 @@ impl CopyIn {
         Ok(())
     }
 
-    /// Takes the next row, if it has ended. After a failure the COPY cannot go on.
+    /// Decodes and adds the next row on another thread, if all of it has arrived. After a failure the `COPY` cannot
+    /// continue.
     pub(super) async fn take_large_row(&mut self) -> Result<()> {
         let mut input = std::mem::replace(&mut self.input, Input::new(None));
         let (mut columns, mut maker) = (self.columns.clone(), self.maker.take());

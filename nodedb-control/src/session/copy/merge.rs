@@ -27,7 +27,7 @@ use super::{CopyIn, Held, bind_insert, is_of_row};
 use crate::dispatch::route::Pace;
 use crate::session::Session;
 
-/// What a [`CopyIn`] needs in addition to merge its rows. It must be part of a transaction.
+/// The extra state that a [`CopyIn`] needs to upsert its rows. The `COPY` must be part of a transaction.
 pub struct Merging {
     on_conflict: OnConflict,
     /// Places of the key's columns among the values of a row.
@@ -83,8 +83,9 @@ fn assigning(collection: &Collection, columns: &[usize]) -> Sql {
 }
 
 impl CopyIn {
-    /// Rows are held longer, and those with one key are merged where the table computes and checks nothing. Any other
-    /// duplicate fails with 23505, which is not logged: the caller writes all rows again with a [`Merging`].
+    /// Prepares for duplicate keys: rows are buffered longer, and rows with the same key are merged if the table has
+    /// nothing to compute or check. Any other duplicate fails with 23505. That is not logged, because the caller then
+    /// writes all rows again with a [`Merging`].
     pub fn expect_duplicates(&mut self) {
         self.expects_duplicates = true;
     }
@@ -141,7 +142,7 @@ fn overlaid(earlier: &[u8], later: &[u8]) -> Result<Vec<u8>> {
 }
 
 impl Merging {
-    /// For the rows of `copy`, which must give all columns of the key.
+    /// Creates the upsert state for the rows of `copy`, whose columns must include the whole key.
     pub fn new(session: &Session, copy: &CopyIn) -> Result<Merging> {
         let (table, positions) = (&copy.columns.collection, &copy.columns.positions);
         let place = |column: &usize| positions.iter().position(|at| at == column);

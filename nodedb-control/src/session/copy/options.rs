@@ -12,21 +12,22 @@ use sqlparser::ast;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Header {
     None,
-    /// It is left out, whatever it holds.
+    /// The first row is a header, and is skipped without a check.
     Skipped,
-    /// It must hold the columns' names.
+    /// The first row is a header, and must match the column names.
     Matched,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
-    /// `None`: the binary format.
+    /// The text or CSV dialect of the input. `None` means the binary format.
     pub dialect: Option<Dialect>,
     pub header: Header,
     pub encoding: Encoding,
-    /// By column of the statement: a field in quotes that is written like NULL is NULL.
+    /// `FORCE_NULL` for each column of the statement: if set, a field that matches the NULL string is NULL even in quotes.
     pub force_null: Vec<bool>,
-    /// By column of the statement: a field that stands for NULL is that text.
+    /// `FORCE_NOT_NULL` for each column of the statement: if set, a field that matches the NULL string is read as text, not
+    /// as NULL.
     pub force_not_null: Vec<bool>,
 }
 
@@ -43,7 +44,8 @@ const OF_CSV: [&str; 5] = [
 const NO_DELIMITERS: &str = "\\.abcdefghijklmnopqrstuvwxyz0123456789";
 
 impl Options {
-    /// `positions`: of the statement's columns in the collection.
+    /// Parses and checks the options of a `COPY FROM`. `positions` has the position in the collection of each column of the
+    /// statement.
     pub fn new(
         given: &[(String, CopyValue)],
         collection: &Collection,
@@ -72,9 +74,9 @@ impl Options {
     }
 }
 
-/// What `COPY … TO` is asked for.
+/// The options of a `COPY … TO`.
 pub struct OutOptions {
-    /// `None`: the binary format.
+    /// The text or CSV dialect of the output. `None` means the binary format.
     pub dialect: Option<Dialect>,
     pub has_header: bool,
     pub encoding: Encoding,

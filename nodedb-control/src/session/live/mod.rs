@@ -37,7 +37,7 @@ pub use result::{Event, EventKind};
 /// Queries that are served before the worker's other tasks run.
 const QUERIES_PER_TURN: usize = 32;
 
-/// What `LIVE SELECT` fails with where a statement has one answer.
+/// The error for a `LIVE SELECT` that is sent where a statement can return only one result.
 pub(super) fn refused() -> Failure {
     Failure::unsupported("LIVE SELECT here")
         .with_hint("Use /v1/live over HTTP, Client::live of the SDK, or ndb sql.")
@@ -57,7 +57,7 @@ pub struct LiveQueries<'a> {
 }
 
 impl<'a> LiveQueries<'a> {
-    /// Fails with 25001 in a transaction.
+    /// Creates an empty set of live queries for a session. Fails with 25001 in a transaction.
     pub fn new(session: &'a mut Session) -> Result<LiveQueries<'a>> {
         if session.is_in_transaction() {
             let message = "LIVE SELECT cannot run inside a transaction block";
@@ -199,7 +199,8 @@ impl<'a> LiveQueries<'a> {
         Ok(())
     }
 
-    /// The next update of this round. A failure ends that query.
+    /// Returns the next update of the current round, or `None` when the round is over. An error ends only the query that it
+    /// is returned for.
     pub async fn next(&mut self) -> Option<(QueryId, Result<Update>)> {
         // The next step would clear a cancel request, so the round ends here and `wait` reports it.
         while !self.session.cancel().is_raised() {

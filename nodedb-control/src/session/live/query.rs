@@ -38,10 +38,11 @@ const NS_PER_MS: u64 = 1_000_000;
 /// What a term takes in the event plane's index, bytes, about.
 const TERM_BYTES: usize = 2 * size_of::<Term>();
 
-/// Events that take a client from one state of a result to the next. Each state is the result at one moment.
+/// The events that bring a client's copy of a live query's result from one state to the next. Each state is the result at
+/// one point in time.
 pub struct Update {
     pub columns: Arc<[ResultColumn]>,
-    /// They may have more columns than the result.
+    /// The batches with the row values that the events refer to. They may have more columns than the result.
     pub batches: Vec<RecordBatch>,
     pub events: Vec<Event>,
     _memory: Charge,
@@ -151,7 +152,7 @@ impl Binding {
 }
 
 impl LiveQuery {
-    /// A query that is registered and has not run yet.
+    /// Creates a live query and registers it for changes, without running it yet.
     pub(super) async fn new(
         session: &Session,
         prepared: Rc<Prepared>,
@@ -183,7 +184,8 @@ impl LiveQuery {
         })
     }
 
-    /// When it must run again even if nothing happens.
+    /// The time at which the query must run again even without new changes, in nanoseconds of the monotonic clock. `None`
+    /// if no run is due.
     pub(super) fn due_ns(&self) -> Option<u64> {
         let poll_ns = (LIVE_POLL_MS - LIVE_PAUSE_MS_MIN) * NS_PER_MS;
         match self.is_stale {
@@ -286,7 +288,8 @@ impl LiveQuery {
         Ok((batches, memory))
     }
 
-    /// Tests changed rows. If that is not possible, the query becomes stale: a run then gives the rows or the error.
+    /// Tests changed rows against the query and returns the resulting update, if any. If that is not possible, marks the
+    /// query as stale, so that a full run produces the rows or the error.
     pub(super) async fn apply(
         &mut self,
         session: &Session,

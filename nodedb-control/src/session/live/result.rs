@@ -11,7 +11,7 @@ use nodedb_expr::catalog::ResultColumn;
 use nodedb_types::{Result, arrow_map, budget, text};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128_with_seed};
 
-/// What the server keeps for each row of a result, with the spare room of a hash table, bytes.
+/// The bytes that the server keeps for each row of a live query's result, including the spare capacity of the hash table.
 pub(super) const ROW_BYTES: usize = 2 * size_of::<(u128, Held)>();
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,11 +35,12 @@ impl EventKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Event {
     pub kind: EventKind,
-    /// Names the row while it is in the result. Ids begin at 1 and are not reused.
+    /// The id that identifies the row while it is in the result. Ids begin at 1 and are not reused.
     pub id: u64,
     /// For a query with `ORDER BY`: the id of the row before this one, or 0 if it is the first.
     pub after: Option<u64>,
-    /// The batch and the row in it that have the values. `None` for a row that leaves.
+    /// The location of the row's values: the index of the batch and of the row in it. `None` for a row that leaves the
+    /// result.
     pub values: Option<(usize, usize)>,
 }
 
@@ -54,7 +55,7 @@ pub(super) struct Seen {
 /// How rows are recognized from one run to the next.
 #[derive(Clone)]
 pub(super) enum Identity {
-    /// By the key bytes in the column behind the result's.
+    /// Rows are identified by their key bytes, which are in an extra column after the result columns.
     Key,
     Columns(Arc<[usize]>),
     Values,
@@ -64,7 +65,7 @@ pub(super) enum Identity {
 #[derive(Clone)]
 pub(super) struct Hasher {
     pub columns: Arc<[ResultColumn]>,
-    /// Unknown to clients, so they cannot write rows whose hashes collide.
+    /// The hash seed. Clients do not know it, so they cannot write rows whose hashes collide.
     pub seed: u64,
 }
 
@@ -99,7 +100,7 @@ impl Hasher {
         Ok(hash.digest128())
     }
 
-    /// The rows of a whole result, in its order. Their keys are distinct.
+    /// Hashes all rows of a result and returns them in result order. Each row gets a distinct key.
     pub(super) fn rows(&self, batches: &[RecordBatch], identity: &Identity) -> Result<Vec<Seen>> {
         let mut rows = Vec::new();
         let mut counts: HashMap<u128, u64> = HashMap::new();
@@ -162,12 +163,14 @@ impl ResultSet {
         self.rows.len()
     }
 
-    /// A changed row is not in the result.
+    /// Removes a row that no longer belongs to the result. Returns the event for the client, or `None` if the client did
+    /// not have the row.
     pub(super) fn remove(&mut self, key: u128) -> Option<Event> {
         self.rows.remove(&key).map(leave)
     }
 
-    /// A changed row is in the result. `None` if the client has these values already.
+    /// Adds or updates a changed row that belongs to the result. Returns the event for the client, or `None` if the client
+    /// already has these values.
     pub(super) fn put(&mut self, row: Seen) -> Option<Event> {
         let known = self.rows.get(&row.key).copied();
         let (held, event) = self.placed(row, known, 0);
@@ -202,7 +205,8 @@ impl ResultSet {
         )
     }
 
-    /// Takes a whole new result. The rows that leave come first, then the others in the order of the result.
+    /// Replaces the whole result and returns the events for the client: first those of the rows that leave, then the others
+    /// in result order.
     pub(super) fn replace(&mut self, rows: &[Seen], is_ordered: bool) -> Vec<Event> {
         let mut old = std::mem::replace(&mut self.rows, HashMap::with_capacity(rows.len()));
         let known: Vec<_> = rows.iter().map(|row| old.remove(&row.key)).collect();

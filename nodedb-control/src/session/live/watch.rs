@@ -10,7 +10,7 @@ use nodedb_types::{CollectionId, Failure, Result, SqlState};
 use crate::node::Worker;
 use crate::persist::cores::everywhere;
 
-/// Dropping it ends the registration.
+/// The registration of a live query for the writes of one table. Dropping it ends the registration.
 pub(super) struct Watching {
     worker: Rc<Worker>,
     collection: CollectionId,
@@ -19,7 +19,8 @@ pub(super) struct Watching {
 }
 
 impl Watching {
-    /// Once this has returned, a commit is either in the next snapshot or passed to the watch.
+    /// Registers a watch for the writes of a table. After this returns, every commit is either visible in the next snapshot
+    /// or passed to the watch.
     pub(super) async fn begin(
         worker: &Rc<Worker>,
         claimant: Claimant,

@@ -34,7 +34,7 @@ impl Machine<'_> {
         }
     }
 
-    /// The same for a part of a variable, or a variable whose type has a cast.
+    /// Assigns a value to a field or element of a variable, or to a variable whose type requires a cast.
     pub async fn assign_part(&mut self, slot: Slot, path: &[Access], value: Value) -> Result<()> {
         let keys = self.keys(path).await?;
         let (code, style) = (self.code, self.session.style().clone());
@@ -88,7 +88,7 @@ impl Machine<'_> {
         Ok(keys)
     }
 
-    /// The value of an expression, if there is one.
+    /// Evaluates an optional expression. Returns `None` if `id` is `None`.
     pub async fn optional(&mut self, id: Option<SqlId>) -> Result<Option<Value>> {
         match id {
             Some(id) => self.value(id).await.map(Some),
@@ -108,7 +108,7 @@ impl Machine<'_> {
         Ok(row.and_then(|mut row| row.pop()).unwrap_or(Value::Null))
     }
 
-    /// Assigns a row to one row variable, or its values to scalars.
+    /// Assigns a row either to a single row variable, or value by value to a list of scalar targets.
     pub async fn assign_row(&mut self, targets: &[Target], row: Row) -> Result<()> {
         let code = self.code;
         let is_row = |target: &Target| {

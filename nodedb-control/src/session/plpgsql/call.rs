@@ -38,7 +38,7 @@ struct Entry {
 }
 
 impl Session {
-    /// Runs a routine in PL/pgSQL, which the session has entered.
+    /// Runs a PL/pgSQL routine. The session must already have entered the routine.
     pub(in crate::session) async fn run_plpgsql(
         &mut self,
         call: Invocation,

@@ -26,7 +26,7 @@ pub(super) const TEXTS: DataType = DataType::Array(nodedb_types::value::Element:
 /// What a variable or a statement without a plan takes, about, bytes.
 const ITEM_BYTES: usize = 1 << 10;
 
-/// A row type with its fields at hand.
+/// A row type together with its list of fields.
 pub(super) struct Layout {
     pub of: RowType,
     pub fields: Arc<[Field]>,
@@ -59,9 +59,9 @@ impl Layout {
 #[derive(Clone)]
 pub(super) enum VariableType {
     Scalar(DataType),
-    /// A type that has checks or a lookup besides its values. Assignments run its cast as a statement.
+    /// A type whose values need checks or a lookup. An assignment runs the cast to this type as a statement.
     Cast(Rc<CastType>),
-    /// `TG_ARGV`.
+    /// The type of the trigger variable `TG_ARGV`.
     TriggerArguments,
     Row(Rc<Layout>),
     /// A row with the fields of whatever was assigned last.
@@ -73,7 +73,7 @@ pub(super) enum VariableType {
 pub(super) struct CastType {
     pub data_type: DataType,
     pub registry: Option<Registry>,
-    /// `SELECT CAST($1 AS type)`.
+    /// The statement that performs the cast: `SELECT CAST($1 AS type)`.
     pub statement: Arc<Parsed>,
 }
 
@@ -95,35 +95,35 @@ impl VariableType {
     }
 }
 
-/// A prepared statement of a body.
+/// The cached plan of one SQL statement or expression in a PL/pgSQL body.
 pub(super) struct Plan {
     pub prepared: Rc<Prepared>,
     pub simple: Option<SimpleExpression>,
-    /// Of its rows.
+    /// The row type of the statement's result, if it returns rows.
     pub layout: Option<Rc<Layout>>,
-    /// The variables that it names and whose types can change, as they were.
+    /// The variables of changeable type that the statement uses, each with the type that it had when the plan was made.
     pub shapes: Vec<(Slot, Shape)>,
-    /// Set if it shows the settings of one session.
+    /// The only session in which the plan is valid. Set if the statement shows that session's settings.
     pub session: Option<SessionId>,
-    /// The epoch in which it was last found to be valid.
+    /// The epoch in which the plan was last found to be valid.
     pub checked: Cell<u64>,
 }
 
-/// A body that is ready to run. The sessions of a worker share it.
+/// A PL/pgSQL body that is ready to run. The sessions of a worker share it.
 pub(super) struct Compiled {
     pub body: Arc<Body>,
-    /// The routine, as contexts name it.
+    /// The name of the routine as error contexts show it.
     pub name: String,
     pub types: Vec<VariableType>,
     pub plans: Vec<RefCell<Option<Rc<Plan>>>>,
-    /// The transition tables of a trigger. They have the slots after the variables.
+    /// The transition tables of a trigger. Their slots follow those of the variables.
     pub tables: Vec<(Arc<str>, RowType)>,
     epochs: Cell<u64>,
     _pins: Vec<Pin>,
 }
 
 impl Compiled {
-    /// `given`: the types of the first slots, which the call brings.
+    /// Resolves the variable types of a parsed body. `given` has the types of the first slots, which the call supplies.
     pub fn new(
         session: &Session,
         body: Arc<Body>,
@@ -155,7 +155,7 @@ impl Compiled {
         })
     }
 
-    /// About how much memory it takes, bytes.
+    /// The approximate memory of the compiled body and its plans, in bytes.
     pub fn bytes(&self) -> usize {
         let plans = self
             .plans
@@ -170,13 +170,14 @@ impl Compiled {
         all.map(|((name, rows), slot)| Variable::transition_table(name, slot, *rows))
     }
 
-    /// A number that no call of this body has used. A call takes a new one whenever plans may have become invalid.
+    /// Returns a new epoch number that no call of this body has used. A call starts a new epoch whenever its plans may have
+    /// become invalid.
     pub fn next_epoch(&self) -> u64 {
         self.epochs.set(self.epochs.get() + 1);
         self.epochs.get()
     }
 
-    /// The line of a context for a step.
+    /// Returns the error context line that describes a step of the body.
     pub fn context(&self, step: usize) -> String {
         let (name, step) = (&self.name, &self.body.steps[step]);
         match (step.line, step.what) {

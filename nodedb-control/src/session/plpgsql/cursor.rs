@@ -40,7 +40,7 @@ pub(super) struct RowReader {
 }
 
 impl RowReader {
-    /// `layout`: of the rows, if that is known.
+    /// Creates a reader for the rows of `execution`. `layout` is their row type, if it is already known.
     pub fn new(execution: Execution, layout: Option<Rc<Layout>>) -> Result<RowReader> {
         let layout = match (layout, &execution.columns) {
             (None, Some(columns)) => Some(Layout::of_columns(columns)?),
@@ -95,7 +95,7 @@ impl RowReader {
         }
     }
 
-    /// The next row, which is NULL at the end.
+    /// Returns the next row, or a NULL row at the end.
     pub async fn next_row(&mut self) -> Result<Row> {
         Ok(Row {
             values: self.next().await?,
@@ -103,7 +103,7 @@ impl RowReader {
         })
     }
 
-    /// Skips the rows that are left, and gives their number.
+    /// Skips the remaining rows and returns their number.
     pub async fn count(&mut self) -> Result<u64> {
         let held: usize = self.batches.drain(..).map(|batch| batch.num_rows()).sum();
         let mut count = held - std::mem::take(&mut self.at);
@@ -162,7 +162,8 @@ impl Machine<'_> {
         })
     }
 
-    /// Reads all rows of the running loops, because the transaction may end.
+    /// Buffers the remaining rows of all running loops over queries and cursors, because the transaction may be about to
+    /// end.
     pub async fn hold_loops(&mut self) -> Result<()> {
         for control in &mut self.stack {
             match control {
@@ -212,7 +213,7 @@ impl Machine<'_> {
         })
     }
 
-    /// Opens a cursor and returns its name. A variable that is NULL gets a new one.
+    /// Opens a cursor and returns its name. If the cursor variable is NULL, a new name is generated.
     pub async fn open(
         &mut self,
         slot: Slot,
@@ -253,7 +254,7 @@ impl Machine<'_> {
         Ok(name)
     }
 
-    /// `FETCH`, or `MOVE` without targets.
+    /// Runs `FETCH` on a cursor variable, or `MOVE` if there are no targets.
     pub async fn fetch(
         &mut self,
         slot: Slot,

@@ -23,23 +23,23 @@ const CHARGE_BYTES: usize = 16 << 10;
 /// A row, or the NULL of a row type.
 #[derive(Clone, Default)]
 pub(super) struct Row {
-    /// `None` for a record to which nothing was assigned.
+    /// The type of the row. `None` for a record variable that has not been assigned yet.
     pub layout: Option<Rc<Layout>>,
-    /// `None`: the row is NULL, and so is each of its fields.
+    /// The values of the fields. `None` if the row is NULL; each of its fields is then NULL too.
     pub values: Option<Vec<Value>>,
 }
 
-/// What a variable holds.
+/// The current value of a PL/pgSQL variable.
 #[derive(Clone)]
 pub(super) enum Content {
     Scalar(Value),
-    /// With its type, which the declaration does not tell.
+    /// A scalar value together with its type, for a variable whose declaration does not give one.
     Operand(Value, DataType),
     Row(Row),
 }
 
 impl Row {
-    /// The row that a value is. Fails with 42804 for a scalar.
+    /// Converts a composite value or NULL to a row. Fails with 42804 for a scalar.
     pub fn of_value(value: Value) -> Result<Row> {
         match value {
             Value::Null => Ok(Row::default()),
@@ -67,7 +67,8 @@ impl Row {
             .map_or(RECORD, |layout| DataType::Record(layout.of))
     }
 
-    /// The row with other fields, by position. Missing ones are NULL, and further ones are left out.
+    /// Converts the row to the row type `to`, matching fields by position. Missing fields become NULL, and extra ones are
+    /// dropped.
     pub fn converted(self, to: &Rc<Layout>, style: &Style) -> Result<Row> {
         let is_same = self.layout.as_ref().is_some_and(|own| own.of == to.of);
         let values = match self.values {
@@ -106,16 +107,16 @@ impl Content {
 pub(super) struct Frame<'a> {
     code: &'a Compiled,
     slots: Vec<Content>,
-    /// The rows of [`Compiled::tables`].
+    /// The rows of the trigger's transition tables, in the order of [`Compiled::tables`].
     pub tables: Vec<Arc<Value>>,
-    /// Plans that were found valid in this epoch still are.
+    /// The current epoch. A plan that was found valid in this epoch need not be checked again.
     pub epoch: u64,
     bytes: usize,
     memory: Charge,
 }
 
 impl<'a> Frame<'a> {
-    /// All variables are NULL, but for `FOUND`.
+    /// Creates the variables for one call. All are NULL except `FOUND`.
     pub fn new(code: &'a Compiled, memory: Charge) -> Frame<'a> {
         let null = |data_type: &VariableType| match data_type {
             VariableType::Scalar(_) | VariableType::Cast(_) | VariableType::TriggerArguments => {
@@ -140,7 +141,7 @@ impl<'a> Frame<'a> {
         frame
     }
 
-    /// Plans must be checked again before they are used.
+    /// Starts a new epoch, so that plans are validated again before their next use.
     pub fn invalidate(&mut self) {
         self.epoch = self.code.next_epoch();
     }
@@ -153,7 +154,7 @@ impl<'a> Frame<'a> {
         self.slots[self.code.body.found] = Content::Scalar(Value::Bool(found));
     }
 
-    /// The value of a parameter of a statement.
+    /// Returns the value of a variable, or of one of its fields, that a statement uses as a parameter.
     #[inline]
     pub fn value(&self, used: VariableUse) -> Result<Value> {
         let Some(content) = self.slots.get(used.slot) else {
@@ -170,7 +171,7 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// A variable as the binder sees it.
+    /// Returns the current type of a variable, in the form that the binder uses.
     pub fn shape(&self, slot: Slot) -> Shape {
         match (&self.code.types[slot], &self.slots[slot]) {
             (VariableType::Scalar(data_type), _) | (_, Content::Operand(_, data_type)) => {
@@ -216,7 +217,8 @@ impl<'a> Frame<'a> {
         Err(Failure::new(SqlState::NullValueNotAllowed, message))
     }
 
-    /// Assigns a value to a whole variable. For a [`VariableType::Cast`] it has passed the cast.
+    /// Assigns a value to a whole variable. For a variable of type [`VariableType::Cast`], the value must already have been
+    /// cast.
     #[inline]
     pub fn set(&mut self, slot: Slot, value: Value, style: &Style) -> Result<()> {
         match (&mut self.slots[slot], &value) {

@@ -28,20 +28,20 @@ pub(super) const HEAVY_WORK: u32 = 32;
 /// A failure up to this size is caught also when the statement has no memory left.
 const UNCHARGED_FAILURE_BYTES_MAX: usize = 2048;
 
-/// One call of a routine.
+/// The interpreter state for one call of a PL/pgSQL routine.
 pub(super) struct Machine<'a> {
     pub session: &'a mut Session,
     pub code: &'a Compiled,
     pub frame: Frame<'a>,
     pub deadline: Deadline,
     pub stack: Vec<Control<'a>>,
-    /// The step that runs. Inner routines read it for their contexts.
+    /// The index of the current step. Nested routines read it for their error contexts.
     pub at: Rc<Cell<usize>>,
     pub work: u32,
-    /// Of the last statement, for `GET DIAGNOSTICS`.
+    /// The row count of the last statement, for `GET DIAGNOSTICS`.
     pub row_count: u64,
     pub may_commit: bool,
-    /// `None` in a `DO` block and in a trigger function.
+    /// The result of the call that is being built. `None` in a `DO` block and in a trigger function.
     pub output: Option<Output<'a>>,
 }
 
@@ -51,7 +51,7 @@ pub(super) enum Control<'a> {
         items: Items,
         has_run: bool,
     },
-    /// With the name of its savepoint.
+    /// A block with exception handlers, and the name of its savepoint.
     Try(&'a Handlers, String),
     /// A handler, with the failure that it has caught.
     Handler {
@@ -60,7 +60,7 @@ pub(super) enum Control<'a> {
     },
 }
 
-/// What a loop has not reached yet.
+/// The remaining items of a running loop.
 pub(super) enum Items {
     Range {
         next: i64,
@@ -68,7 +68,7 @@ pub(super) enum Items {
         step: i64,
     },
     Rows(Box<RowReader>),
-    /// The variable is NULL again afterwards if `was_unnamed`.
+    /// The rows of a cursor. If `was_unnamed`, the cursor variable is reset to NULL after the loop.
     Cursor {
         name: String,
         slot: Slot,
@@ -77,8 +77,7 @@ pub(super) enum Items {
     Elements {
         array: Array,
         next: usize,
-        /// The whole array is the only item.
-        /// The number of dimensions of each item.
+        /// The number of dimensions of each item. With 0, the items are single elements.
         slice: usize,
         _memory: Charge,
     },
@@ -106,7 +105,7 @@ fn applies(condition: Option<&str>, sqlstate: &str) -> bool {
 }
 
 impl<'a> Machine<'a> {
-    /// The session has entered the routine.
+    /// Creates the interpreter for one call. The session must already have entered the routine.
     pub fn new(
         session: &'a mut Session,
         code: &'a Rc<Compiled>,
@@ -131,7 +130,7 @@ impl<'a> Machine<'a> {
         })
     }
 
-    /// Runs the body to its `RETURN`, and gives the operand of that.
+    /// Runs the body until its `RETURN`, and returns the operand of that `RETURN`, if any.
     pub async fn run(&mut self) -> Result<Option<Content>> {
         let (code, mut at) = (self.code, 0);
         loop {
@@ -336,7 +335,7 @@ impl<'a> Machine<'a> {
         }
     }
 
-    /// The value of an expression as an `integer`. `if_null`: the message for NULL.
+    /// Evaluates an expression as an `integer`. Fails with the message `if_null` if the value is NULL.
     pub async fn integer(&mut self, id: SqlId, if_null: &str) -> Result<i64> {
         match nodedb_expr::expr::simple::assigned(
             self.value(id).await?,

@@ -15,7 +15,7 @@ use super::frame::{Content, Row};
 use super::machine::Machine;
 use crate::transaction::routine_calls::Returned;
 
-/// What a call has to return, and the rows of a set so far.
+/// The expected result of a function or procedure call, and the rows collected so far if it returns a set.
 pub(super) struct Output<'a> {
     callee: &'a Callee,
     /// Set if the result is a row whose fields are known.
@@ -78,7 +78,7 @@ pub(super) fn check_fields(given: &[Field], expected: &[DataType], message: &str
     Err(Failure::new(SqlState::DatatypeMismatch, message).with_detail(detail))
 }
 
-/// The row that an operand is. Fails with 42804 for a scalar.
+/// Converts the operand of a `RETURN` to a row. Fails with 42804 for a scalar.
 pub(super) fn row_of(operand: Content) -> Result<Row> {
     match operand {
         Content::Row(row) => Ok(row),
@@ -128,7 +128,7 @@ impl<'a> Machine<'a> {
         }
     }
 
-    /// The result of a call that has returned this operand.
+    /// Builds the result of the call from the operand of its `RETURN`.
     pub fn result(&mut self, operand: Option<Content>) -> Result<Returned> {
         let callee = self.output()?.callee;
         if callee.routine.returns_set {

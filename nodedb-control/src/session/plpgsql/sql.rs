@@ -25,12 +25,12 @@ use crate::session::execution::Tag;
 pub(super) struct Ready {
     pub prepared: Rc<Prepared>,
     pub parameters: Arc<[Value]>,
-    /// Of its rows, if that is known already.
+    /// The row type of the statement's result, if it is already known.
     pub layout: Option<Rc<Layout>>,
 }
 
 impl Ready {
-    /// Adds the statement to the context of its failure.
+    /// Adds the statement's text to the context of an error that it has raised.
     pub fn failed(&self, failure: Failure) -> Failure {
         failure.with_context(format!("SQL statement \"{}\"", self.prepared.parsed.text))
     }
@@ -257,7 +257,7 @@ impl Machine<'_> {
         RowReader::new(execution?, ready.layout.clone())
     }
 
-    /// Runs a statement. Its rows come as they are read.
+    /// Starts a statement and returns a reader that produces its rows on demand.
     pub async fn start(&mut self, ready: &Ready) -> Result<RowReader> {
         self.start_quietly(ready)
             .await
@@ -331,7 +331,8 @@ impl Machine<'_> {
         Err(Failure::new(SqlState::FeatureNotSupported, refusal))
     }
 
-    /// The one statement that a loop, a cursor or `RETURN QUERY` reads. Fails with 42P11 unless it gives rows.
+    /// Prepares the single statement that a loop, a cursor or `RETURN QUERY` reads. Fails with 42P11 unless it returns
+    /// rows.
     pub async fn query(&mut self, query: &Rows) -> Result<Ready> {
         let no_cursor = |what: &str| {
             Failure::new(
@@ -370,7 +371,7 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// A statement of SQL, or `EXECUTE`.
+    /// Runs a static SQL statement or a dynamic `EXECUTE`, with an optional `INTO` clause.
     pub async fn run_statement(
         &mut self,
         statement: &Rows,
@@ -493,13 +494,13 @@ impl Machine<'_> {
         ))
     }
 
-    /// The value of a setting of the language, if the session has set it.
+    /// Returns the value of a Boolean PL/pgSQL setting, or `None` if the session has not set it.
     pub fn is_on(&self, setting: &str) -> Option<bool> {
         let value = self.session.settings.get(setting).ok()?;
         Some(text::parse(&value, &DataType::Bool).ok()? == Value::Bool(true))
     }
 
-    /// `CALL` or `DO`.
+    /// Runs a `CALL` or `DO` statement inside a routine.
     pub async fn call(&mut self, id: SqlId, arguments: &[Option<Target>]) -> Result<()> {
         let ready = self.ready(id).await?;
         let targets = output_targets(&ready.prepared, arguments)?;

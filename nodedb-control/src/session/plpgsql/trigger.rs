@@ -16,7 +16,7 @@ const NEW: Slot = 0;
 const OLD: Slot = 1;
 const TEXT: DataType = DataType::Text(None);
 
-/// The types of [`TRIGGER_VARIABLES`]. `row`: that of the table's rows.
+/// Returns the types of [`TRIGGER_VARIABLES`]. `row` is the row type of the trigger's table.
 pub(super) fn variable_types(row: DataType) -> [VariableType; TRIGGER_VARIABLES.len()] {
     TRIGGER_VARIABLES.map(|name| match name {
         "new" | "old" => VariableType::of(row),
@@ -52,7 +52,8 @@ fn value_of(name: &str, data: &TriggerData) -> Result<Value> {
 }
 
 impl Machine<'_> {
-    /// Gives the variables of a trigger their values. It takes the shown columns out of the rows of `data`.
+    /// Initializes the variables of a trigger function from `data`. The values of visible columns are moved out of the rows
+    /// of `data`.
     pub fn set_trigger(&mut self, data: &mut TriggerData) -> Result<()> {
         let style = self.session.style();
         for (slot, row) in [(NEW, &mut data.new), (OLD, &mut data.old)] {

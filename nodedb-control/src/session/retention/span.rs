@@ -17,19 +17,19 @@ enum Side {
     Above,
 }
 
-/// The rows whose columns are within bounds.
+/// A subset of a table's expired rows, defined by bounds on column values.
 #[derive(Clone)]
 pub struct Span {
     table: Arc<Collection>,
     /// The position of the time column.
     time: usize,
     bounds: Vec<(usize, Side, Value)>,
-    /// Its deletion leaves out rows that other rows of the same table refer to.
+    /// If true, deleting the span skips rows that other rows of the same table reference.
     pub heeds_own_references: bool,
 }
 
 impl Span {
-    /// All rows that are older than `end`.
+    /// Creates the span of all rows that are older than `end`. `time` is the position of the time column.
     pub fn before(table: Arc<Collection>, time: usize, end: Value) -> Span {
         Span {
             table,
@@ -39,7 +39,7 @@ impl Span {
         }
     }
 
-    /// The rows above a value of a column, and the others.
+    /// Splits the span in two: the rows whose `column` is above `pivot`, and the others.
     pub fn halves(&self, column: usize, pivot: Value) -> [Span; 2] {
         [Side::Above, Side::AtMost].map(|side| {
             let mut half = self.clone();
@@ -53,13 +53,13 @@ impl Span {
         self.halves(self.time, pivot)
     }
 
-    /// The parameters of its statements.
+    /// Returns the bounds of the span, which are the parameters of its statements.
     pub fn values(&self) -> Vec<Value> {
         let bounds = self.bounds.iter();
         bounds.map(|(_, _, value)| value.clone()).collect()
     }
 
-    /// The query for the number of its rows, their first time and their last.
+    /// Builds the query for the number of rows in the span and for their earliest and latest time.
     pub fn summary(&self) -> Sql {
         let time = self.column(self.time);
         sql!(
@@ -71,7 +71,7 @@ impl Span {
         )
     }
 
-    /// The query for the values that its rows have in a column, ascending.
+    /// Builds the query for the distinct values of a column within the span, in ascending order.
     pub fn distinct(&self, column: usize) -> Sql {
         sql!(
             "SELECT DISTINCT {} {} ORDER BY 1",
@@ -80,7 +80,8 @@ impl Span {
         )
     }
 
-    /// The deletion of those of its rows that none of these foreign keys refers to.
+    /// Builds the `DELETE` for the rows of the span. It skips rows that are referenced through one of the foreign keys in
+    /// `guards`.
     pub fn deletion(&self, guards: &[(&Arc<Collection>, &Reference)]) -> Sql {
         let mut deletion = sql!("DELETE {}", self.rows());
         for (of, reference) in guards {

@@ -243,7 +243,8 @@ impl Session {
 }
 
 impl StatementContext {
-    /// Gives a statement of a transaction the call channel. Its session must serve the requests.
+    /// Opens the channel through which a statement in a transaction calls routines. The session must serve the returned
+    /// requests.
     pub(in crate::session) fn open_channel(&mut self) -> Requests {
         let (calls, requests) = routine_calls::channel();
         if let Some(command) = &self.command {

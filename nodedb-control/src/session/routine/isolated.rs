@@ -16,7 +16,8 @@ use crate::session::Session;
 use crate::session::cursor::Named;
 use crate::session::settings::Settings;
 
-/// A session that is isolated in this way. Dropping it restores the session, also if the call is abandoned.
+/// A guard under which a routine runs as another role, isolated from the session's search path and temporary objects.
+/// Dropping it restores the session, even if the call is abandoned.
 pub(in crate::session) struct Isolated<'s> {
     pub session: &'s mut Session,
     /// `None` if the role has not changed.
@@ -34,8 +35,8 @@ struct Around {
 }
 
 impl<'s> Isolated<'s> {
-    /// Nothing changes without a role, or with the current one. Otherwise names are looked up in the schemas of
-    /// `table` and `routine`, and then in `public`.
+    /// Switches the session to `role` and isolates it. Names are then looked up in the schemas of `table` and `routine`,
+    /// and then in `public`. Does nothing if `role` is `None` or the current role.
     pub fn enter(
         session: &'s mut Session,
         role: Option<RoleId>,
@@ -98,7 +99,8 @@ impl Drop for Isolated<'_> {
 }
 
 impl Session {
-    /// Fails with 0A000 in an isolated routine. `what`: something whose effect on the session would outlast the call.
+    /// Fails with 0A000 in an isolated routine. `what` names the action, whose effect on the session would outlast the
+    /// call.
     pub(in crate::session) fn check_not_isolated(&self, what: &str) -> Result<()> {
         if !self.inner.is_isolated.get() {
             return Ok(());

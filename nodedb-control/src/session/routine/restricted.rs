@@ -9,7 +9,8 @@ use nodedb_types::{Failure, Result, RoleId, SqlState};
 use super::Definer;
 use crate::session::Session;
 
-/// A session with that restriction. Dropping it lifts the restriction, also if the call is abandoned.
+/// A guard under which the session's routines can only read, used while a schema change fills a table from a query.
+/// Dropping it lifts the restriction, even if the call is abandoned.
 pub(super) struct Restricted<'s> {
     pub session: &'s mut Session,
     /// The definer before, if there is a restriction.
@@ -17,7 +18,7 @@ pub(super) struct Restricted<'s> {
 }
 
 impl<'s> Restricted<'s> {
-    /// Without a role, nothing changes.
+    /// Switches the session to `role` and restricts it to reading. Does nothing if `role` is `None`.
     pub fn enter(session: &'s mut Session, role: Option<RoleId>) -> Result<Restricted<'s>> {
         let mut around = None;
         if let Some(id) = role {

@@ -15,7 +15,8 @@ fn date_style(value: &str) -> Option<DateStyle> {
 }
 
 impl Settings {
-    /// A new value with the parts that it leaves as they are: `DateStyle` has two.
+    /// Completes a partial value for a setting with the parts that stay unchanged. This only affects `DateStyle`, which has
+    /// two parts.
     pub(super) fn completed<'v>(&self, name: &str, value: &'v str) -> Cow<'v, str> {
         if name != "DateStyle" {
             return value.into();
@@ -32,7 +33,7 @@ impl Settings {
         changed.map_or(value.into(), |style| style.name().into())
     }
 
-    /// Takes over a checked value.
+    /// Applies a validated setting to the session's output formats, time zone or client encoding.
     pub(super) fn note_style(&mut self, name: &str, value: &str) {
         let formats = &mut self.style.formats;
         match name {
@@ -66,7 +67,7 @@ pub(super) fn intervals(value: &str) -> Checked {
     Ok(style.name().to_owned())
 }
 
-/// Hours east of UTC, or what [`TimeZone::named`] knows.
+/// Validates a time zone setting: a number of hours east of UTC, or a name that [`TimeZone::named`] knows.
 pub(super) fn time_zone(value: &str) -> Checked {
     let zone = match value.trim().parse::<f64>() {
         Ok(hours) if hours.abs() <= ZONE_HOURS_MAX => {

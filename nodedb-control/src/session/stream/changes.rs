@@ -19,7 +19,7 @@ use crate::catalog::{Published, Snapshot};
 
 use crate::session::Session;
 
-/// An event with the present names of its table and its role.
+/// A change stream event, with the current names of its table and of the role that wrote it.
 pub struct Change {
     event: StreamEvent,
     database: Arc<str>,
@@ -49,7 +49,7 @@ fn string(text: Option<&str>) -> String {
 }
 
 impl Change {
-    /// The events of one table.
+    /// Wraps the events of one table as changes, adding the current table and role names.
     pub(super) fn all(of: &Found, catalog: &Snapshot, events: Vec<StreamEvent>) -> Vec<Change> {
         // A rename of the table gives no event, so the read may be older than the name.
         let table = catalog.collection_by_id(of.table.id).unwrap_or(&of.table);
@@ -75,23 +75,24 @@ impl Change {
         events.into_iter().map(change).collect()
     }
 
-    /// Ascends within a commit, and is the same for every reader. A consumer resumes after the last one that it took.
+    /// The position of the event within its commit. It ascends and is the same for every reader, so a consumer can resume
+    /// after the last event that it took.
     pub fn number(&self) -> u64 {
         u64::from(self.table_rank) << 32 | u64::from(self.ordinal)
     }
 
-    /// Whether it is a row of the stream's snapshot. A read cannot be resumed among those.
+    /// Whether the event is a row of the stream's initial snapshot. A read cannot be resumed in the middle of the snapshot.
     pub fn is_of_snapshot(&self) -> bool {
         self.op == snapshot::OP
     }
 
-    /// The memory that it takes.
+    /// The memory that the event takes, in bytes.
     pub fn bytes(&self) -> usize {
         let texts = [&self.key, &self.before, &self.after].into_iter().flatten();
         size_of::<[Value; STREAM_COLUMNS.len()]>() + texts.map(String::len).sum::<usize>()
     }
 
-    /// In the order of [`STREAM_COLUMNS`].
+    /// Converts the event to a row with the columns of [`STREAM_COLUMNS`].
     pub fn into_row(self) -> [Value; STREAM_COLUMNS.len()] {
         let json = |text: Option<String>| text.map_or(Value::Null, Value::Jsonb);
         [
@@ -106,14 +107,14 @@ impl Change {
         ]
     }
 
-    /// The commit, the key, and [`Change::json`].
+    /// Converts the event to a row of three values: the commit timestamp, the key, and [`Change::json`].
     pub(in crate::session) fn into_json_row(self) -> Result<Vec<Value>> {
         let whole = Value::Jsonb(json::canonical(&self.json())?);
         let [commit_ts, _, key, ..] = self.into_row();
         Ok(vec![commit_ts, key, whole])
     }
 
-    /// An object without line breaks, in the format of its stream.
+    /// Returns the event as a single-line JSON object, in the format of its stream.
     pub fn json(&self) -> String {
         let [key, before, after] =
             [&self.key, &self.before, &self.after].map(|text| text.as_deref().unwrap_or("null"));
@@ -152,11 +153,11 @@ struct Input {
     ready: VecDeque<Change>,
 }
 
-/// A read that ends.
+/// A finite read of a change stream: the events of all its tables in commit order, up to one snapshot.
 pub struct Changes {
     catalog: Arc<Published>,
     pub(super) tables: Vec<Found>,
-    /// The last commit that it includes.
+    /// The timestamp of the last commit that the read includes.
     pub(super) until: CommitTs,
     /// Either scans for a snapshot, or reads of events. Both are in the order of `tables`.
     scans: Vec<TableScan>,
@@ -164,8 +165,8 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Reads up to the snapshot `until`, or up to now. Without `since`, a stream with the option `snapshot` gives the rows
-    /// of its tables at that point.
+    /// Opens a read of a change stream up to the snapshot `until`, or up to now. Without `since`, a stream with the option
+    /// `snapshot` returns the rows of its tables at that point.
     pub async fn open(
         session: &Session,
         name: &str,
@@ -217,7 +218,7 @@ impl Changes {
         })
     }
 
-    /// The next events, which may be none; `None` at the end. A failure is the last.
+    /// Returns the next batch of events, which may be empty, or `None` at the end. Nothing follows an error.
     pub async fn next(&mut self) -> Option<Result<Vec<Change>>> {
         let next = self.try_next().await;
         if next.is_err() {
@@ -259,7 +260,7 @@ impl Changes {
     }
 }
 
-/// Completes when the stream may have events from `since` on. It also does when the catalog changes.
+/// Returns a future that completes when the stream may have events from `since` on, or when the catalog changes.
 pub(in crate::session) fn news(
     session: &Session,
     name: &str,

@@ -20,7 +20,7 @@ use crate::catalog::stream_history::{FIRST_NUMBER, History, next_number};
 use crate::session::{Session, authority};
 use crate::shutdown;
 
-/// One table of a stream that the session's role may read, as one catalog snapshot has it.
+/// One table of a change stream that the session's role may read, as defined in one catalog snapshot.
 pub(super) struct Found {
     pub stream: Arc<Stream>,
     pub table: Arc<Collection>,
@@ -31,7 +31,8 @@ pub(super) struct Found {
 }
 
 impl Found {
-    /// Fails with 42704 if there is no such stream, and with 42501 if the role may not read it.
+    /// Looks up the tables of the change stream `name`. Fails with 42704 if there is no such stream, and with 42501 if the
+    /// role may not read it.
     pub fn all(session: &Session, catalog: &Snapshot, name: &str) -> Result<Vec<Found>> {
         let who = session.who();
         let found = |Captured { stream, table }| Found {
@@ -47,7 +48,8 @@ impl Found {
             .collect())
     }
 
-    /// The same table as it is now. Fails unless the role may still see what it saw.
+    /// Looks up this table of the stream again in a newer catalog. Fails if the stream was dropped, or if the role's
+    /// privileges or row policies have changed.
     pub fn again(&self, session: &Session, catalog: &Snapshot) -> Result<Found> {
         let name = self.stream.shown_name();
         let dropped = || {
@@ -77,7 +79,7 @@ impl Found {
         Ok(now)
     }
 
-    /// The versions of the table from `since` on, as the role sees them.
+    /// Returns the schema versions of the table from `since` on, as the session's role may see them.
     pub fn versions(
         &self,
         session: &Session,
@@ -121,8 +123,8 @@ impl Found {
         }
     }
 
-    /// Opens a read of the event plane. Fails with 55000 for a position that no commit has had
-    /// yet, as after a return to an older copy of the data.
+    /// Opens a read of the table's events from the event plane. Fails with 55000 if `since` is beyond the newest commit, as
+    /// can happen after an older copy of the data was restored.
     pub fn open(
         &self,
         session: &Session,
@@ -156,7 +158,7 @@ impl Found {
     }
 }
 
-/// A read of a stream of one table that continues with later commits.
+/// A read of a single-table change stream that keeps following new commits.
 pub(super) struct Follower {
     session: Rc<Session>,
     /// The stream as it was when `rows` was opened.
@@ -183,8 +185,8 @@ impl Follower {
         })
     }
 
-    /// The next events. Returns none when `timeout` completes or the catalog changes. Fails when
-    /// the stream is dropped, the session is terminated, or the role may no longer see the same.
+    /// Waits for the next events. Returns an empty list when `timeout` completes or the catalog changes. Fails if the
+    /// stream is dropped, the session is terminated, or the role's access to the stream has changed.
     pub async fn next(&mut self, timeout: impl Future<Output = ()>) -> Result<Vec<Change>> {
         let worker = self.session.worker.clone();
         let node = &worker.node;

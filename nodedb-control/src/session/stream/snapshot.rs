@@ -19,7 +19,7 @@ use crate::dispatch::collect::{broken_off, unexpected};
 use crate::node::Worker;
 use crate::persist::parts;
 
-/// The `op` of these events.
+/// The `op` of the events that carry the rows of a stream's initial snapshot.
 pub(super) const OP: &str = "read";
 
 /// Rows that are rendered before the worker's other tasks run.
@@ -89,7 +89,7 @@ impl TableScan {
         Ok(None)
     }
 
-    /// The next events, which may be none; `None` at the end.
+    /// Returns the next rows of the table as events, possibly an empty list, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Vec<StreamEvent>>> {
         if self.rendering.is_none() {
             self.rendering = self.begin_rendering().await?;

@@ -50,8 +50,8 @@ impl Subscription {
         })
     }
 
-    /// The next events. Returns none when `timeout` completes or the catalog changes. Fails when the stream is dropped,
-    /// the session is terminated, or the role may no longer see the same.
+    /// Waits for the next events. Returns an empty list when `timeout` completes or the catalog changes. Fails if the
+    /// stream is dropped, the session is terminated, or the role's access to the stream has changed.
     pub async fn next(&mut self, timeout: impl Future<Output = ()>) -> Result<Vec<Change>> {
         let (session, name) = (&self.session, &self.name);
         let mut events = Vec::new();

@@ -19,8 +19,8 @@ use nodedb_types::{Collection, CommitTs, Failure, Result, SqlState};
 use crate::catalog::stream::may_read;
 use crate::catalog::stream_history::{Entry, FIRST_NUMBER};
 
-/// The versions of the table that the stream keeps from `since` on, oldest first. `seen`: the row
-/// policies, and `filter`: that of the stream, both bound to the present definition.
+/// Returns the schema versions of the table that the stream keeps from `since` on, oldest first. `seen` tests the row
+/// policies and `filter` the stream's filter; both are bound to the table's current definition.
 pub fn versions(
     who: &Authority,
     stream: &Stream,

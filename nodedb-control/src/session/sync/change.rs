@@ -221,7 +221,7 @@ impl Session {
         Ok(typed)
     }
 
-    /// Fails if the role could not make the change, whatever the rows are.
+    /// Checks that the session's role could make a replica's change at all, regardless of the table's rows.
     pub(super) async fn check_change(&mut self, change: &Change, format: Format) -> Result<()> {
         self.typed(change, format).await.map(drop)
     }

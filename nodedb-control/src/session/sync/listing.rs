@@ -116,7 +116,7 @@ pub(in crate::session) async fn conflicts(listing: &Listing<'_>) -> Result<Rows>
     Ok(rows)
 }
 
-/// Only superusers see subscriptions: an error of the server may quote a row.
+/// Returns the rows of `ndb_subscriptions`. Only superusers see any, because an error from the server may quote a row.
 pub(in crate::session) async fn subscriptions(listing: &Listing<'_>) -> Result<Rows> {
     let (worker, mut all, mut rows) = (listing.worker, BTreeMap::new(), Vec::new());
     for (table, own) in listing

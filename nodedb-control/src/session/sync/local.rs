@@ -73,7 +73,7 @@ pub(super) struct Local {
     pub replica: Replica,
     /// The rows that a local constraint refuses, by table and key. They are absent here, and are tried again with each change.
     blocked: Vec<(String, Object)>,
-    /// Why the last of them was refused.
+    /// The error with which a local constraint last refused a row.
     pub problem: Option<Failure>,
 }
 
@@ -160,12 +160,12 @@ impl Local {
             .cloned()
     }
 
-    /// Whether a pull that brings no rows has nothing to write either.
+    /// Whether there are no pending changes and no blocked rows, so that a pull without rows has nothing to write.
     pub fn is_settled(&self) -> bool {
         self.replica.pending() == 0 && self.blocked.is_empty()
     }
 
-    /// Takes the server's definitions. Fails with 42804 unless the keys and the types are the same as here.
+    /// Adopts the server's table definitions. Fails with 42804 unless their keys and column types match the local tables.
     pub async fn set_schemas(&mut self, tables: Vec<Difference>) -> Result<()> {
         for Difference {
             table: remote,
@@ -220,7 +220,7 @@ impl Local {
         self.session.begin_block(modes)
     }
 
-    /// Makes a call that changes no row, and stores its effects.
+    /// Runs `call` on the replica and stores the records that it changes. The call must not change rows.
     pub async fn change<T>(&mut self, call: impl FnOnce(&mut Replica) -> T) -> Result<T> {
         let done = call(&mut self.replica);
         let records = self.replica.take_effects().records;
@@ -261,7 +261,7 @@ impl Local {
         }
     }
 
-    /// Gives the outbox to the replica, makes the call, and writes the rows that it has changed.
+    /// Passes the outbox to the replica, runs `call` on the replica, and writes the changed rows to the local tables.
     pub async fn change_rows<T>(&mut self, call: impl FnOnce(&mut Replica) -> T) -> Result<T> {
         self.lock().await?;
         let mut changed = self.take_outbox().await?;

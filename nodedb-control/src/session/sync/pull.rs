@@ -51,7 +51,7 @@ struct Round<'a> {
 }
 
 impl Session {
-    /// The JSON of the reply to a pull. From now on the session can only read.
+    /// Serves a replica's pull request and returns the reply as JSON. The session is read-only from then on.
     pub async fn pull(&mut self, request: &PullRequest) -> Result<String> {
         request.check().map_err(failure_of)?;
         self.confine();

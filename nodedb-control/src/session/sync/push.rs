@@ -33,7 +33,7 @@ const SAVEPOINT: &str = "\0sync";
 /// server's state. What a routine raises is never among them.
 const TRANSIENT: [&str; 8] = ["25006", "40", "53", "55006", "55P03", "57", "58", "XX"];
 
-/// The data of a replica's row.
+/// The state that the server stores for one replica: its role and its ledger.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Account {
     role: u32,
@@ -62,15 +62,16 @@ fn is_transient(failure: &Failure) -> bool {
     transient::is_transient(failure) || TRANSIENT.iter().any(|start| code.starts_with(start))
 }
 
-/// Stands for a replica among the tables that wake pulls.
+/// Returns a pseudo table id for a replica, under which its waiting pulls are woken.
 pub(super) fn wakeup_of(replica: &str) -> CollectionId {
     CollectionId(xxhash_rust::xxh3::xxh3_64(replica.as_bytes()) as u32)
 }
 
 impl Session {
-    /// Merges the changes of a replica that are new. Fails with 42501 if the replica is another role's.
+    /// Merges the new changes that a replica has pushed. Fails with 42501 if the replica belongs to another role.
     ///
-    /// After a failure nothing has changed. A transaction that cannot succeed is no failure, but is listed in the reply.
+    /// If the call fails, nothing has changed. A replica's transaction that cannot succeed does not fail the call, but is
+    /// listed in the reply.
     pub async fn push(&mut self, request: &PushRequest) -> Result<PushReply> {
         request.check().map_err(failure_of)?;
         let mut tries = 1;
@@ -106,7 +107,7 @@ impl Session {
         Kind::Ledger.key(self.worker.database(), CollectionId(0), replica.as_bytes())
     }
 
-    /// The row of a replica as the transaction sees it, or a new one.
+    /// Returns the stored state of a replica as the transaction sees it, or a new state if there is none.
     pub(super) async fn account_of(&self, replica: &str) -> Result<Account> {
         let ((statement, _snapshot), role) = (self.next_command().snapshot(), self.info.role.0);
         let account = match sync::get(

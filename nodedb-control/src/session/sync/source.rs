@@ -39,7 +39,8 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// Fails as its `SELECT` would, and with 55000 if the table is not synced.
+    /// Prepares the query for one table of a pull. Fails if that `SELECT` would fail, and with 55000 if the table is not
+    /// synced.
     pub async fn new(session: &Session, wanted: &PullTable, format: Format) -> Result<Source> {
         let (table, who) = (session.synced_table(&wanted.table)?, session.who());
         let others: Vec<usize> = match &wanted.columns {
@@ -127,7 +128,7 @@ impl Source {
         self.format.object(&self.table, &self.table.key, key)
     }
 
-    /// Whether its rows depend on other rows or on the clock, through its condition or a policy.
+    /// Whether the query must be polled, because its condition or a row policy depends on other rows or on the clock.
     pub async fn is_polled(&self, session: &Session) -> bool {
         let Kind::Bound(bound) = &self.prepared.kind else {
             return true;
@@ -151,7 +152,7 @@ impl Source {
             .await
     }
 
-    /// Those of its rows that have one of these keys.
+    /// Returns the rows of the query that have one of the primary keys in `keys`.
     pub async fn rows_of(
         &self,
         session: &mut Session,

@@ -49,7 +49,7 @@ impl Format {
         })
     }
 
-    /// The values of some columns by their names.
+    /// Builds a JSON object that maps the names of `columns` to `values`.
     pub fn object<'a>(
         self,
         table: &Collection,
@@ -61,7 +61,8 @@ impl Format {
         columns.iter().zip(values).map(member).collect()
     }
 
-    /// The values of a primary key, in its order. Fails with 22023 unless the object has exactly its columns.
+    /// Reads the values of a primary key from a JSON object, in key order. Fails with 22023 unless the object has exactly
+    /// the key's columns.
     pub fn key(self, table: &Collection, key: &Object) -> Result<Vec<Value>> {
         let wrong = || {
             let message = format!(

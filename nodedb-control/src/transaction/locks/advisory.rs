@@ -44,7 +44,7 @@ impl SessionLocks {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `pg_advisory_unlock_all`, and what `DISCARD ALL` does.
+    /// Releases all session-level advisory locks, for `pg_advisory_unlock_all` and `DISCARD ALL`.
     pub fn unlock_all(&self) {
         // Not while the list is locked.
         let held = std::mem::take(&mut *self.held());
@@ -55,19 +55,19 @@ impl SessionLocks {
 /// What a statement has done with locks.
 #[derive(Default)]
 struct Done {
-    /// Those that it has taken, and whether they are the transaction's.
+    /// The advisory locks that the statement has taken. The flag is true for a transaction-level lock.
     taken: Vec<(Held, bool)>,
     /// Taken by an earlier run, for this one to find.
     kept: Vec<Held>,
     /// Given back by an earlier run.
     returned: Vec<(Key, bool)>,
-    /// The same by this one.
+    /// The advisory locks that the current run of the statement has released.
     returning: Vec<(Key, bool)>,
     /// The lock that has stopped the run.
     missing: Option<AdvisoryLock>,
 }
 
-/// The advisory locks of a session, as one statement takes them.
+/// One statement's handle for taking and releasing the advisory locks of its session.
 pub struct StatementLocks {
     mine: Arc<SessionLocks>,
     /// The statement is only explained, so its calls have no effect.
@@ -94,7 +94,8 @@ impl StatementLocks {
         self.done.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The statement runs again: it finds what it has taken, and what it has given back.
+    /// Prepares for a rerun of the statement. The locks that earlier runs have taken or released are remembered for the new
+    /// run.
     pub fn begin_again(&self) {
         let mut done = self.done();
         let done = &mut *done;
@@ -122,7 +123,7 @@ impl StatementLocks {
         Ok(true)
     }
 
-    /// The statement has ended: the session has its locks now. Gives those of the transaction.
+    /// Ends the statement. Hands its session-level locks to the session, and returns its transaction-level locks.
     pub fn finish(&self) -> Vec<Held> {
         let Done { taken, kept, .. } = std::mem::take(&mut *self.done());
         // The last run has not asked for these.

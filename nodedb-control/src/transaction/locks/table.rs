@@ -104,7 +104,7 @@ async fn enter(
     Ok(request.unwrap_or_else(held))
 }
 
-/// Fails with 55P03 if the wait exceeds `lock_timeout`.
+/// Awaits `work`, which waits for a lock. Fails with 55P03 if that takes longer than `lock_timeout`.
 pub(super) async fn with_lock_timeout<T>(
     context: &StatementContext,
     work: impl Future<Output = Result<T>>,
@@ -135,7 +135,8 @@ fn in_database(context: &StatementContext, id: CollectionId) -> CollectionId {
     }
 }
 
-/// Takes the shared lock of a table. A transaction keeps it; without one, the lock is returned.
+/// Takes the shared lock of a table. In a transaction, the transaction keeps the lock and `None` is returned. Otherwise the
+/// caller gets the lock.
 pub async fn share(context: &StatementContext, collection: CollectionId) -> Result<Option<Held>> {
     let (command, collection) = (context.command.as_ref(), in_database(context, collection));
     if command.is_some_and(|command| command.transaction.has_table_lock(collection, false)) {

@@ -29,7 +29,7 @@ struct Queued {
     removed_from: Option<CollectionId>,
 }
 
-/// Queues a check if its constraint is deferred, and returns it otherwise.
+/// Queues a foreign key check if its constraint is deferred. Otherwise returns the check for the caller to run.
 pub(super) fn defer(
     context: &StatementContext,
     command: &Command,
@@ -115,7 +115,7 @@ async fn run(
     }
 }
 
-/// Like [`present`], but a key may be missing if no row refers to it any more.
+/// Checks that the referenced keys exist, as [`present`] does, but accepts a missing key if no row refers to it any more.
 pub(super) async fn present_if_used(
     context: &StatementContext,
     command: &Command,
@@ -152,7 +152,7 @@ pub(super) async fn refuse_shared_keys(
     unused(context, command, &to, of, reference, shared).await
 }
 
-/// Those of some keys that rows refer to now.
+/// Returns the subset of `keys` that rows of the table `of` still reference.
 async fn still(
     context: &StatementContext,
     command: &Command,

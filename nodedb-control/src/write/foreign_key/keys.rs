@@ -18,8 +18,8 @@ use super::mixes_nulls;
 pub(in crate::write) struct Keys(BTreeMap<Vec<u8>, Vec<Value>>);
 
 impl Keys {
-    /// Adds what a row with these values in the foreign key's columns refers to. With a NULL it refers to nothing, or fails
-    /// with 23503 if `MATCH FULL` forbids that.
+    /// Adds the key that a row references, given the row's values in the foreign key columns. A key with a NULL is skipped,
+    /// or fails with 23503 if `MATCH FULL` forbids it.
     pub fn add<'v>(
         &mut self,
         of: &Collection,
@@ -45,7 +45,7 @@ impl Keys {
         self.0.is_empty()
     }
 
-    /// The keys that `known` lacks. They are added to it, without their values.
+    /// Returns the keys that are not in `known`, and adds their key bytes to `known`.
     pub fn unless_in(mut self, known: &mut Keys) -> Keys {
         self.0
             .retain(|key, _| known.0.insert(key.clone(), Vec::new()).is_none());
@@ -57,8 +57,9 @@ impl Keys {
     }
 }
 
-/// The bytes of the referenced key that equals these values. `None` if no key can. `order`: the positions of the values
-/// in the order of that key's columns. `index`: the unique index that has the key, unless it is the primary key.
+/// Encodes `values` as a key of the referenced table. Returns `None` if no such key can equal them. `order` lists the
+/// positions of the values in the order of the key's columns. `index` is the referenced unique index, or `None` for the
+/// primary key.
 pub(super) fn referenced_key(
     to: &Collection,
     index: Option<&Index>,
@@ -85,8 +86,8 @@ pub(super) fn referenced_key(
     Ok(key::check_length(&bytes).is_ok().then(|| bytes.into()))
 }
 
-/// The value of a referencing column as a query compares it with the referenced one. As in [`referenced_key`], trailing
-/// blanks do not count beside `char(n)`.
+/// Builds the SQL expression by which a query compares a referencing column with the referenced one. As in
+/// [`referenced_key`], trailing blanks are ignored if the referenced column is `char(n)`.
 pub(crate) fn compared(value: Sql, own: &Column, referenced: &Column) -> Sql {
     match (own.data_type, referenced.data_type) {
         (DataType::Text(_), DataType::Char(_)) => {

@@ -40,15 +40,15 @@ const KEYS_AT_A_TIME: usize = 256;
 /// Most values of keys in an action that is extended to the end of a cycle. Its cost grows with their square.
 const CYCLE_VALUES_MAX: usize = 1024;
 
-/// A check for the end of the statement.
+/// A foreign key check that runs at the end of the statement.
 pub(super) enum Check {
-    /// Keys of a collection are there. They stand in a foreign key of `of`.
+    /// Checks that the keys which rows of the table `of` reference exist in the referenced table.
     Present {
         of: Arc<Collection>,
         reference: Reference,
         keys: Keys,
     },
-    /// No row of `of` refers to these keys.
+    /// Checks that no row of the table `of` references these keys.
     Unused {
         to: Arc<Collection>,
         of: Arc<Collection>,
@@ -644,13 +644,13 @@ fn invalid_write(of: &Collection, reference: &Reference) -> Failure {
     violation(message, of, reference)
 }
 
-/// The 23503 of `MATCH FULL` for a key that is partly NULL.
+/// The 23503 error for a `MATCH FULL` foreign key that is partly NULL.
 pub(crate) fn mixes_nulls(of: &Collection, reference: &Reference) -> Failure {
     invalid_write(of, reference)
         .with_detail("MATCH FULL does not allow mixing of null and nonnull key values.")
 }
 
-/// The 23503 of a foreign key that refers to nothing.
+/// The 23503 error for a foreign key value that does not exist in the referenced table.
 pub(crate) fn not_present(
     of: &Collection,
     reference: &Reference,

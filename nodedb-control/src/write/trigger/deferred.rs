@@ -26,7 +26,7 @@ fn is_deferred(command: &Command, trigger: &Trigger) -> bool {
         .is_some_and(|timing| deferred.is_deferred(&trigger.name, timing))
 }
 
-/// Queues the call of a trigger that is deferred at present. Returns any other call.
+/// Queues a trigger call if the trigger is currently deferred. Otherwise returns the call for the caller to run.
 pub(super) fn defer(
     context: &StatementContext,
     command: &Command,

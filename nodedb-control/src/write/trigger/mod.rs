@@ -26,7 +26,7 @@ use super::tracked::Written;
 use crate::transaction::routine_calls::{Invocation, Returned, TransitionTable, TriggerData};
 use crate::transaction::{Command, StatementContext};
 
-/// The old and the new rows of one event, each as an array, if a trigger asks for them.
+/// The transition tables of one trigger event: its old and its new rows, each as an array, if a trigger asks for them.
 #[derive(Default)]
 pub(crate) struct Transitions {
     old: Option<Arc<Value>>,
@@ -49,7 +49,7 @@ impl Transitions {
     }
 }
 
-/// Whether two writes do the same to one table, and fire the same triggers.
+/// Whether two writes run the same command on the same table and fire the same triggers.
 pub(super) fn fire_alike(one: &Written, other: &Written) -> bool {
     let (Some(own), Some(others)) = (&one.triggers, &other.triggers) else {
         return false;
@@ -172,7 +172,8 @@ fn transition_tables(written: &Written, triggers: &Triggers, event: Event) -> Re
     })
 }
 
-/// Fires the `AFTER` triggers of a write. `is_last`: no later write of the statement does the same to this table.
+/// Fires the `AFTER` triggers of a write. `is_last` is true if no later write of the statement runs the same command on
+/// this table.
 pub(super) async fn after(
     context: &StatementContext,
     command: &Command,
@@ -220,7 +221,7 @@ pub(super) async fn after(
     Ok(())
 }
 
-/// About how much memory a row takes, bytes.
+/// The approximate memory of a row, in bytes.
 pub(super) fn row_bytes(row: &[Value]) -> usize {
     row.iter()
         .map(|value| size_of::<Value>() + nodedb_expr::expr::simple::value_bytes(value))

@@ -25,14 +25,14 @@ use crate::transaction::{Command, StatementContext};
 use crate::write::tracked::{decided, lock_read};
 use crate::write::{Done, Target, check_queries, check_size, staged, unique};
 
-/// The parts of a write's plan, apart from its rows.
+/// The plan of a write that runs row by row, without its input rows.
 pub(in crate::write) struct Write<'a> {
     pub target: Target,
     pub kind: plan::Command,
     pub triggers: &'a Triggers,
     pub arbiters: Option<Arbiters>,
     pub checks: Option<&'a CheckQueries>,
-    /// All columns if a trigger needs rows.
+    /// The positions of the tracked columns. All columns are tracked if a trigger needs the rows.
     pub watched: &'a [usize],
 }
 
@@ -50,7 +50,8 @@ struct Writer<'a> {
 }
 
 impl<'a> Write<'a> {
-    /// The entries of unique indexes are up to date afterwards.
+    /// Writes the rows one by one, firing the `BEFORE` or `INSTEAD OF` triggers for each. The entries of unique indexes are
+    /// up to date afterwards.
     pub async fn run(
         self,
         context: &'a StatementContext,
@@ -86,7 +87,7 @@ impl<'a> Write<'a> {
     }
 }
 
-/// All rows of an input, with their memory.
+/// Reads all input rows of a write into memory. Returns them with their memory charge.
 pub(in crate::write) async fn read_all(
     context: &StatementContext,
     input: Input,

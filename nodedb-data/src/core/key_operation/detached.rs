@@ -15,7 +15,7 @@ use crate::large::LargeBytes;
 use crate::offload::Task;
 use crate::shard::table::Table;
 
-/// A row, with its whole content if it is a stub.
+/// A row that was read for a key operation. If it is a stub, the complete row with its out-of-line values is included.
 pub struct Loaded(KeyRow, Option<LargeBytes>);
 
 impl Loaded {
@@ -39,17 +39,17 @@ impl Loaded {
     }
 }
 
-/// A listed row with the bytes of its key.
+/// A row from a prefix listing, with the bytes of its key.
 pub type LoadedItem = (Arc<[u8]>, Loaded);
 
-/// What was read for an operation.
+/// The rows that were read in advance for a key operation that runs on another thread.
 pub struct Inputs {
     pub now_us: i64,
     pub rows: Vec<(RowKey, Option<Loaded>)>,
     pub lists: Vec<(RowKey, Vec<LoadedItem>)>,
 }
 
-/// What an operation has written, or what it has stopped for.
+/// The rows that a key operation on another thread has written, or the missing rows that made it stop.
 #[derive(Default)]
 pub struct Outputs {
     pub written: BTreeMap<RowKey, Option<Vec<u8>>>,
@@ -64,7 +64,7 @@ struct Detached {
     outputs: Outputs,
 }
 
-/// Runs the operation once. Nothing counts as written unless it succeeds.
+/// Runs a key operation once on rows that were read in advance. Its writes count only if it succeeds.
 pub fn run(operation: &dyn KeyOperation, inputs: Inputs) -> (Result<Box<[u8]>, Stop>, Outputs) {
     let listed = |items: Vec<LoadedItem>| {
         items

@@ -15,7 +15,7 @@ use crate::store::buffer_pool::PageMiss;
 /// A row that was written and is not committed yet: its key, and what is left of it.
 type OwnRow = (Arc<[u8]>, Option<Arc<[u8]>>);
 
-/// The applied rows whose keys begin like this, with what `own` makes of them.
+/// Lists the applied rows whose keys begin with `prefix`, with the caller's uncommitted writes in `own` laid over them.
 pub async fn listed(
     table: &Table,
     prefix: &[u8],
@@ -72,7 +72,8 @@ fn list(table: &Table, prefix: &[u8]) -> Result<Vec<ListedRow>, PageMiss> {
     Ok(rows)
 }
 
-/// The same as of a snapshot, once what it must see is applied.
+/// Lists the rows whose keys begin with `prefix`, as of `snapshot`. The commits that the snapshot sees must already be
+/// applied.
 pub async fn listed_at(
     table: &Table,
     prefix: &[u8],

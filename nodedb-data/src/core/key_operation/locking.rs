@@ -25,13 +25,13 @@ const UNNOTED_MAX: usize = 1024;
 
 type Positions = HashMap<(*const Table, Arc<[u8]>), usize, KeyHasher>;
 
-/// For a request that commits by itself. Its plan holds the locks.
+/// The source of rows for key operations in an autocommit request. Its plan holds the row locks.
 pub struct Planning<'a> {
     state: &'a State,
     run: &'a Run,
     pub plan: Plan<'a>,
     pub dependencies: Dependencies,
-    /// The request has failed at a lock that will be released soon.
+    /// Whether the request has failed on a row lock that will be released soon, so that it can wait and retry.
     pub may_wait: bool,
     /// Of the plan's rows. Most requests read no row twice, so it is filled late.
     positions: Positions,
@@ -165,7 +165,7 @@ impl Source for Planning<'_> {
     }
 }
 
-/// For a statement of an open transaction, which keeps the locks and what was written.
+/// The source of rows for key operations in an open transaction. The transaction keeps the row locks and the writes.
 pub struct InTransaction<'a> {
     pub state: &'a State,
     pub writer: Writer<'a>,

@@ -37,12 +37,12 @@ pub const ROW_UNITS: u32 = 5;
 /// Rows that are read while the operation runs (P2). They are searched one by one.
 const FEW: usize = 8;
 
-/// Where a row stands: its table, by position in the request, and its key.
+/// Identifies a row in a request: the position of its table in the request, and its key.
 pub type RowKey = (usize, Arc<[u8]>);
 
-/// Where key operations get their rows from.
+/// A source from which key operations read rows, and to which they write them.
 pub trait Source {
-    /// Names a row that was read, so that it can be written.
+    /// A handle to a row that was read, with which the row can be written.
     type Handle;
 
     /// Whether the request may wait for large values.
@@ -53,7 +53,7 @@ pub trait Source {
         None
     }
 
-    /// Reads a row. `Pending` when that needs a wait; nobody is woken then.
+    /// Tries to read a row without waiting. Returns `Pending` if that is not possible; no waker is registered.
     fn try_read(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Poll<Result<Read<Self>>>;
 
     async fn read(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Result<Read<Self>>;
@@ -65,7 +65,7 @@ pub trait Source {
         now_us: i64,
     ) -> Result<Arc<[ListedRow]>>;
 
-    /// Takes a row that a key operation has written. `None` deletes it.
+    /// Stores a row that a key operation has written. `None` deletes the row.
     async fn write(&mut self, handle: Self::Handle, row: Option<Arc<[u8]>>) -> Result<()>;
 }
 
@@ -400,7 +400,7 @@ impl<S: Source> KeyRows for RowCache<'_, S> {
     }
 }
 
-/// A row that the request has written itself.
+/// Wraps a row that the current request has written, so that its key operations can read it.
 pub fn written_now(row: Arc<[u8]>) -> KeyRow {
     KeyRow {
         row,
@@ -417,7 +417,7 @@ pub fn committed(newest: &NewestVersion) -> KeyRow {
     }
 }
 
-/// The row, with whether it has expired.
+/// Returns the row with its `is_expired` flag set for the time `now_us`.
 pub fn judged(table: &Table, row: Option<KeyRow>, now_us: i64) -> Result<Option<KeyRow>> {
     let Some(mut row) = row else {
         return Ok(None);

@@ -12,22 +12,23 @@ use crate::wal::{ChainId, Position, Record, RecordHeader};
 /// Bytes of rows that are held until their outcome is found.
 const HELD_BYTES_MAX: usize = CORE_BUFFER_BYTES / 4;
 
-/// Rows of a transaction that are prepared in one shard.
+/// The rows that a transaction in doubt has prepared in one shard.
 pub(super) struct Prepared {
     pub actor: ActorId,
     pub parts: Vec<(CollectionId, SchemaVersion, Vec<RowEffect>)>,
-    /// One entry, for the one shard.
+    /// The location of the Prepare records in the WAL. The list has exactly one entry, for this shard.
     pub at: Vec<PreparedAt>,
     /// Bytes of the rows, as the log has them.
     bytes: usize,
-    /// There are too many rows to be held. They are read again when their outcome is found.
+    /// Whether the rows are too many to keep in memory. They are then read from the WAL again when their outcome is found.
     pub is_out: bool,
     pub decision: Option<CommitTs>,
     /// The entry of the Raft log that has the decision, or `u64::MAX` if it came from a WAL.
     decision_entry: u64,
 }
 
-/// See the module. It is empty after a start, except on a follower.
+/// The prepared transactions for which WAL replay has seen no outcome yet. It is empty after recovery, except on a
+/// follower.
 #[derive(Default)]
 pub struct InDoubt {
     prepared: BTreeMap<(TxnId, ShardId), Prepared>,
@@ -36,7 +37,7 @@ pub struct InDoubt {
 }
 
 impl InDoubt {
-    /// Notes a Prepare record in the frame at `at`. `may_hold`: its rows may stay in memory.
+    /// Adds a Prepare record from the WAL frame at `at`. If `may_hold` is true, its rows may be kept in memory.
     pub(super) fn add(
         &mut self,
         record: &Record<'_>,
@@ -72,7 +73,7 @@ impl InDoubt {
             .push((header.collection, header.schema_version, effects));
     }
 
-    /// Removes what was prepared for this outcome.
+    /// Removes and returns the prepared rows that an outcome record refers to.
     pub(super) fn take(&mut self, outcome: &RecordHeader) -> Option<Prepared> {
         let open = self.prepared.remove(&(outcome.txn, outcome.shard))?;
         self.held_bytes -= open.bytes;
@@ -83,7 +84,8 @@ impl InDoubt {
         std::mem::take(self).prepared
     }
 
-    /// A transaction is committed, says this entry of the Raft log or, with `u64::MAX`, a WAL.
+    /// Records the decision that `txn` is committed. `entry` is the Raft log entry with the decision, or `u64::MAX` if the
+    /// decision comes from a WAL.
     pub fn note_decision(&mut self, txn: TxnId, commit_ts: CommitTs, entry: u64) {
         let shards = (txn, ShardId(0))..=(txn, ShardId(u16::MAX));
         for (_, prepared) in self.prepared.range_mut(shards) {
@@ -92,30 +94,31 @@ impl InDoubt {
         }
     }
 
-    /// The first entry of the Raft log that decides one of them, or `u64::MAX`.
+    /// The first Raft log entry that decides one of the transactions in doubt, or `u64::MAX` if there is none.
     pub fn first_decision_entry(&self) -> u64 {
         let entries = self.prepared.values().map(|p| p.decision_entry);
         entries.min().unwrap_or(u64::MAX)
     }
 
-    /// The first frame of each, with its chain.
+    /// For each transaction in doubt and each of its shards, the WAL chain and position of the first Prepare record.
     pub fn first_frames(&self) -> impl Iterator<Item = (ChainId, Position)> {
         let all = self.prepared.values().flat_map(|prepared| &prepared.at);
         all.filter_map(|at| at.frames.first().copied())
     }
 
-    /// Whether one of them has records in an older chain than this.
+    /// Whether a transaction in doubt has records in a WAL chain older than `chain`.
     pub fn is_prepared_before(&self, chain: ChainId) -> bool {
         self.first_frames().any(|(of, _)| of != chain)
     }
 
-    /// Those with rows in a shard.
+    /// Returns the transactions in doubt that have prepared rows in `shard`.
     pub fn of_shard(&self, shard: ShardId) -> impl Iterator<Item = TxnId> {
         let places = self.prepared.keys().filter(move |(_, of)| *of == shard);
         places.map(|(txn, _)| *txn)
     }
 
-    /// The payload of an outcome in this node's log. `lsn` is that of its last Prepare.
+    /// Builds the payload of a transaction's outcome record for this node's WAL. `lsn` is the LSN of the transaction's last
+    /// Prepare record.
     pub fn outcome_payload(&self, outcome: &RecordHeader, lsn: Lsn) -> Vec<u8> {
         // An abort may follow a Prepare that an earlier abort has ended.
         let none = PreparedAt {

@@ -45,7 +45,7 @@ use start::{ReplayFrom, Start};
 pub use in_doubt::InDoubt;
 pub use replay::gap;
 
-/// Recovers the core; its failure breaks the core.
+/// Runs crash recovery for the core. If it fails, the core stops.
 pub async fn recover(state: Rc<State>) {
     match recover_all(&state).await {
         Ok(()) => {
@@ -147,7 +147,8 @@ async fn complete_inventory(
     Ok(inventory::complete(&state.io, data_dir, &files).await?)
 }
 
-/// Resolves what was left open. On a cluster node this waits for the beginning of its tenure.
+/// Resolves the transactions in doubt and recovers the indexes. On a cluster node, this runs only when the node's tenure as
+/// leader begins.
 pub async fn resolve(state: &Rc<State>) -> Result<()> {
     resolve_in_doubt(state, state.take_in_doubt()?).await?;
     recover_indexes(state).await

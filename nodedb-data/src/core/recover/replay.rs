@@ -29,7 +29,8 @@ struct Unresolved {
     decision: Option<CommitTs>,
 }
 
-/// The replay of older chains, as far as this core's checkpoints do not hold them.
+/// The state of replaying the WAL chains of earlier server starts, for the records that this core's checkpoints do not
+/// contain.
 pub struct Replay<'a> {
     state: &'a State,
     start: &'a Start,
@@ -46,7 +47,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Applies one record, if it is of this core's business.
+    /// Applies one WAL record, if it concerns this core.
     pub async fn record(
         &mut self,
         record: &Record<'_>,
@@ -79,7 +80,7 @@ impl<'a> Replay<'a> {
         state.replay(record, chain, at).await
     }
 
-    /// All chains are read. The transactions in doubt get their decisions.
+    /// Ends the replay after all WAL chains are read, and passes the commit decisions found to the transactions in doubt.
     pub fn finish(self) {
         let mut in_doubt = self.state.in_doubt.borrow_mut();
         for (txn, commit_ts) in self.decisions {
@@ -219,7 +220,8 @@ impl State {
         }
     }
 
-    /// The transactions that have no outcome in some shard here, each with its decision if there is one.
+    /// Removes and returns the transactions that have no outcome in some shard of this core, each with its commit decision
+    /// if one was found.
     pub(super) fn take_in_doubt(&self) -> Result<Vec<(Rc<Transaction>, Option<CommitTs>)>> {
         let mut open: BTreeMap<TxnId, Unresolved> = BTreeMap::new();
         for ((txn, shard), prepared) in self.in_doubt.borrow_mut().take_all() {

@@ -12,30 +12,33 @@ use crate::shard::manifest::Root;
 use crate::store::file::StoreFile;
 use crate::wal::{Chain, Position};
 
-/// What the checkpoints of all shards say.
+/// The starting point of recovery, as read from the checkpoints of all shards.
 #[derive(Default)]
 pub struct Start {
     /// By shard; `None` where there is no checkpoint.
     roots: Vec<Option<Root>>,
-    /// Transactions that a shard here holds open though its checkpoint is past their Prepare.
+    /// The transactions that are still unresolved in a shard of this core, although the shard's checkpoint is past their
+    /// Prepare records.
     pub open: BTreeSet<(TxnId, ShardId)>,
 }
 
-/// What is to be read of a chain.
+/// The point from which recovery must replay a WAL chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReplayFrom {
-    /// Nothing: every shard's checkpoint is past it.
+    /// The chain need not be read, because every shard's checkpoint is past it.
     Nowhere,
-    /// All that is kept. Some shard has no checkpoint of that start or a later one. If segments are
-    /// gone, it was another core's shard: a core removes some only when all of its own shards have
-    /// one. What those segments said of that shard were decisions, and they stay while a shard may
-    /// look one up.
+    /// All remaining segments of the chain must be read, because some shard has no checkpoint from that server start or a
+    /// later one.
+    ///
+    /// If segments are missing, that shard belonged to another core, since a core removes segments only when all its own
+    /// shards have a checkpoint. The chain's only records for such a shard are commit decisions, and those are kept while a
+    /// shard may look them up.
     Beginning,
     Position(Position),
 }
 
 impl Start {
-    /// Reads all roots, loads this core's shards, and notes what the others need.
+    /// Reads the checkpoint roots of all shards, loads this core's shards, and records which WAL the other shards need.
     pub async fn load(state: &State, dir: &Path) -> Result<Start> {
         let mut start = Start::default();
         for shard in (0..state.config.shards).map(ShardId) {
@@ -97,7 +100,7 @@ impl Start {
         self.roots.iter().flatten()
     }
 
-    /// What a start needs of a chain, for any shard.
+    /// Returns the point from which recovery must replay a WAL chain, considering all shards.
     pub fn from(&self, chain: &Chain) -> ReplayFrom {
         let of_root = |root: &Option<Root>| match root {
             Some(root) if root.chain == chain.id => ReplayFrom::Position(root.from),
@@ -123,7 +126,7 @@ impl Start {
         }
     }
 
-    /// The last record of a shard that its checkpoint holds.
+    /// The LSN of the last record that a shard's checkpoint contains, or 0 without a checkpoint.
     pub fn lsn(&self, shard: ShardId) -> Lsn {
         let root = self.roots.get(usize::from(shard.0));
         root.and_then(Option::as_ref).map_or(Lsn(0), |r| r.lsn)

@@ -23,7 +23,7 @@ use crate::wal::{Position, Record, RecordHeader, RecordKind};
 const COPY_BYTES_PER_UNIT: usize = 1024;
 
 impl State {
-    /// Begins to follow, after the local log is replayed.
+    /// Starts this core as a follower, after its local WAL has been replayed.
     pub async fn begin_following(self: &Rc<State>, replication: &Replication) -> Result<()> {
         replication.newest.set(self.clock.now());
         let has_inherited = self.in_doubt.borrow().is_prepared_before(self.chain());
@@ -38,7 +38,7 @@ impl State {
         Ok(())
     }
 
-    /// Logs what an entry has for this core's shards.
+    /// Appends the records of a Raft log entry that concern this core's shards to the local WAL.
     pub(super) async fn follow(
         &self,
         replication: &Replication,
@@ -126,7 +126,7 @@ impl State {
         }
     }
 
-    /// Applies records that are durable in the frame at `at`.
+    /// Applies replicated records on a follower, once they are durable in the WAL frame at `at`.
     pub async fn apply_followed(self: &Rc<State>, records: &[u8], at: Position) -> Result<()> {
         for record in records_of(records) {
             let step = match record.header.kind {
@@ -155,7 +155,8 @@ impl State {
         });
     }
 
-    /// A follower has applied a commit to a table.
+    /// Called after a follower has applied a commit to a table. Queues the table for maintenance, reports invalid indexes,
+    /// and records the change.
     pub fn note_followed(&self, table: &Rc<crate::shard::table::Table>, commit_ts: CommitTs) {
         self.maintenance.changed(table);
         self.report_invalid(table);

@@ -120,7 +120,8 @@ impl Replication {
         }
     }
 
-    /// A follower that stops takes no more entries. A leader finishes what it has proposed.
+    /// Begins to stop replication. A follower accepts no more Raft entries, and a leader finishes those that it has
+    /// proposed.
     pub fn stop(&self) {
         self.is_closed.update(|is| is || !self.is_leading.get());
     }
@@ -138,7 +139,8 @@ impl Replication {
             && !self.proposals.borrow().is_full()
     }
 
-    /// Waits until records of `bytes` may be proposed; the caller does that in the same turn.
+    /// Waits until there is room to propose `bytes` of records to the Raft log. The caller must propose them in the same
+    /// turn.
     pub async fn reserve(&self, bytes: usize) -> Result<()> {
         loop {
             self.check_leading()?;
@@ -149,7 +151,7 @@ impl Replication {
         }
     }
 
-    /// Sends the records of an append, for which room was reserved in this turn.
+    /// Proposes the records of an append to the Raft log. Room for them must have been reserved in this turn.
     pub fn propose(&self, records: &[Record<'_>], mut work: Work) {
         work.records = encode_records(records.iter().copied()).into();
         let portable = match work.what {
@@ -190,7 +192,7 @@ impl Replication {
         self.committed.borrow_mut().push_back(work);
     }
 
-    /// Puts work back that a full disk has abandoned, in its order.
+    /// Queues committed work again, in its original order, after its WAL write was abandoned on a full disk.
     pub fn retry(&self, abandoned: Vec<Work>) {
         let mut committed = self.committed.borrow_mut();
         for work in abandoned.into_iter().rev() {
@@ -228,7 +230,7 @@ impl State {
         replication.advanced.notify();
     }
 
-    /// Takes what the Raft thread delivers; one task of the core. It ends with a failure only.
+    /// The core's background task that processes the deliveries of the Raft thread. It ends only on a failure.
     pub async fn replicate(self: Rc<State>) {
         let replication = self.replication.as_ref().expect("a cluster node");
         loop {
@@ -297,7 +299,7 @@ impl State {
         self.publish_applied(replication);
     }
 
-    /// Appends committed work to the WAL, as far as it has room.
+    /// Appends the records that Raft has committed to the WAL, as far as the WAL has room.
     pub fn log_committed(&self, replication: &Replication) {
         let wal = self.wal();
         let mut committed = replication.committed.borrow_mut();
@@ -314,7 +316,7 @@ impl State {
         }
     }
 
-    /// The apply task has applied a work with so many bytes of records.
+    /// Updates the replication progress after the apply task has applied one append with `bytes` of records.
     pub fn note_work_applied(&self, replication: &Replication, bytes: usize) {
         replication.unapplied_bytes.update(|all| all - bytes);
         replication.works_applied.update(|works| works + 1);

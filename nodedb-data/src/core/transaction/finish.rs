@@ -15,7 +15,8 @@ use crate::shard::intent::{IntentRow, Phase};
 const RETRY_NS: u64 = 50_000_000;
 
 impl State {
-    /// Answers `Op::Finish`. Nothing is done for a transaction that this core does not know.
+    /// Handles `Op::Finish`: logs and applies the outcome of a transaction. Does nothing for a transaction that this core
+    /// does not know.
     pub async fn finish_transaction(&self, finish: Finish) -> Result<()> {
         let transaction = loop {
             let changed = self.changed.wait();
@@ -47,9 +48,9 @@ impl State {
         loads.and(result)
     }
 
-    /// Logs and applies the outcome. A decision must take effect, so a full disk only delays it. On
-    /// a read-only node the decision itself is durable: the effects are applied without a record,
-    /// and the next start logs it.
+    /// Logs and applies the outcome of a transaction. A decision must take effect, so a full disk only delays it. On a
+    /// read-only node the decision is already durable, so the effects are applied without a record, and the next start logs
+    /// the outcome.
     pub(super) async fn log_outcome(
         &self,
         transaction: &Rc<Transaction>,

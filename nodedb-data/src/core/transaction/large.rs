@@ -28,18 +28,19 @@ impl Transaction {
     }
 }
 
-/// Appends the large rows of one transaction.
+/// Appends the large rows of one transaction to the WAL.
 pub(super) struct LargeRows<'a> {
     pub state: &'a State,
     pub transaction: &'a Rc<Transaction>,
     pub dependencies: &'a Dependencies,
     pub participants: &'a [ShardId],
-    /// Of the rows so far.
+    /// The total size of the large rows logged so far, in bytes.
     pub bytes: u64,
 }
 
 impl LargeRows<'_> {
-    /// Appends an effect of which an image is a stub. Fails with 54000 beyond [`LARGE_COMMIT_BYTES_MAX`].
+    /// Logs a row change whose before or after image is a stub, together with its out-of-line values. Fails with 54000
+    /// beyond [`LARGE_COMMIT_BYTES_MAX`].
     pub async fn log(&mut self, part: &Part, effect: EffectRef<'_>) -> Result<()> {
         let after = self.log_image(part, effect.after, false).await?;
         let before = match effect.before {
@@ -102,7 +103,7 @@ impl LargeRows<'_> {
     }
 }
 
-/// The values of an after image that is being read back.
+/// The out-of-line values of a large row's after image, while they are read back from the WAL.
 pub(super) struct Incoming {
     reservation: Reservation,
     total: usize,
@@ -110,7 +111,8 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    /// Stores a piece. Those of before images are only for change streams.
+    /// Stores one piece of a large row that is read back from the WAL. Pieces of before images are skipped, because only
+    /// change streams need them.
     pub async fn add(
         incoming: &mut Option<Incoming>,
         state: &State,
@@ -142,7 +144,7 @@ impl Incoming {
         Ok(())
     }
 
-    /// Gives the values to the transaction, and returns the stub that names them.
+    /// Hands the out-of-line values that were read back to the transaction, and returns the row's stub that refers to them.
     pub fn finish(
         incoming: Option<Incoming>,
         transaction: &Transaction,

@@ -56,7 +56,7 @@ const DROP_UNITS: u32 = 100;
 /// Tables with loaded rows.
 type LoadedTables = BTreeMap<(ShardId, CollectionId), Rc<Table>>;
 
-/// What a transaction has loaded on this core.
+/// The rows that a transaction has bulk-loaded on this core, and their chunks in the WAL.
 #[derive(Default)]
 pub struct LoadState {
     /// Rows that no chunk has yet.
@@ -108,12 +108,12 @@ impl Size {
         self.bytes + self.rows * ROW_BYTES
     }
 
-    /// The same of rows that the transaction holds in the usual way.
+    /// The memory that these loaded rows take as ordinary uncommitted rows of the transaction, in bytes.
     fn materialized(self) -> usize {
         self.bytes + self.keys + self.rows * OPEN_ROW_BYTES
     }
 
-    /// The same without the contents.
+    /// The memory that these loaded rows take when only their keys are kept, in bytes.
     fn kept(self) -> usize {
         self.keys + self.rows * KEY_BYTES
     }
@@ -131,15 +131,15 @@ impl LoadState {
         self.tables.borrow().is_empty()
     }
 
-    /// Waits until no request loads or materializes rows. A statement that has enough rows ends
-    /// without waiting for all cores, so its request may still run when the commit arrives.
+    /// Waits until no request is loading or materializing rows. Such a request may still run when the commit arrives,
+    /// because a statement that has enough rows ends without waiting for all cores.
     pub async fn until_idle(&self) {
         if !self.is_empty() {
             drop(self.queue.enter().await);
         }
     }
 
-    /// The numbers that the log has for it.
+    /// The transaction ids under which the chunks of the load are logged.
     pub fn chunks(&self) -> Box<[TxnId]> {
         let chunks = self.chunks.borrow();
         chunks.iter().map(|chunk| chunk.transaction.id).collect()
@@ -212,7 +212,7 @@ impl Transaction {
         chunk
     }
 
-    /// The same parts without their rows, which are in the log.
+    /// Returns copies of the transaction's per-table parts without their rows, which remain in the WAL.
     fn without_rows(&self) -> Vec<Part> {
         let parts = self.parts();
         let empty = |part: &Part| Part::new(part.table.clone(), part.schema);
@@ -221,7 +221,7 @@ impl Transaction {
 }
 
 impl State {
-    /// Answers `Op::Load`.
+    /// Handles `Op::Load`: adds new rows of a bulk load to an open transaction.
     pub async fn load(&self, statement: &Statement, load: LoadRows, reply: &Reply) -> Result<()> {
         let Some(transaction_ref) = &statement.transaction_ref else {
             return Err(Failure::internal(
@@ -390,7 +390,7 @@ impl State {
         self.log_prepare(&chunk, &dependencies, &parts, &[]).await
     }
 
-    /// Logs the rest of what was loaded, and waits until all of it is durable.
+    /// Logs the remaining rows of a transaction's bulk loads, and waits until all their chunks are durable.
     pub(super) async fn prepare_loads(&self, transaction: &Rc<Transaction>) -> Result<()> {
         let loaded = &transaction.loaded;
         if loaded.is_empty() {
@@ -423,7 +423,7 @@ impl State {
         }
     }
 
-    /// Brings the rows of a committed transaction back into memory if they have left it.
+    /// Reads the rows of a committed transaction back from the WAL, if they were evicted from memory.
     pub async fn bring_back(&self, transaction: &Transaction) -> Result<()> {
         if transaction.is_out() {
             let read = self.read_back(transaction).await;
@@ -435,7 +435,7 @@ impl State {
         Ok(())
     }
 
-    /// Applies what a committed transaction has loaded, chunk by chunk.
+    /// Applies the bulk-loaded rows of a committed transaction chunk by chunk, or discards them if it was aborted.
     pub(super) async fn finish_loads(
         &self,
         transaction: &Transaction,
@@ -475,7 +475,7 @@ impl State {
         logged
     }
 
-    /// Releases the write intents of a load that is over.
+    /// Releases the write intents of the finished loads that statements numbered `from` and later have made.
     pub(super) async fn release_loads(&self, transaction: &Transaction, from: CommandNumber) {
         let loaded = &transaction.loaded;
         for table in loaded.tables() {
@@ -496,7 +496,7 @@ impl State {
         self.changed.notify();
     }
 
-    /// Takes back what statements from this number on have loaded.
+    /// Rolls back the rows that statements numbered `from` and later have bulk-loaded.
     pub async fn abort_loads(&self, transaction: &Transaction, from: CommandNumber) {
         let loaded = &transaction.loaded;
         if loaded.is_empty() {
@@ -533,8 +533,8 @@ impl State {
         let _ = self.end_chunk(rows, Outcome::Aborted).await;
     }
 
-    /// Whether the request is about a collection into which its transaction has loaded rows that statements
-    /// do not see yet.
+    /// Whether the request uses a collection in which its transaction has bulk-loaded rows that are not yet visible to
+    /// statements.
     pub fn has_loaded_rows(&self, statement: &Statement, op: &Op) -> bool {
         let Some(transaction_ref) = &statement.transaction_ref else {
             return false;
@@ -549,7 +549,7 @@ impl State {
         loaded.is_some_and(|tables| tables.keys().any(|(_, id)| *id == collection))
     }
 
-    /// Makes what the transaction has loaded rows of the usual kind.
+    /// Converts the transaction's bulk-loaded rows to ordinary uncommitted rows, so that its later statements see them.
     pub async fn materialize_loads(&self, statement: &Statement) -> Result<()> {
         let Some(transaction_ref) = &statement.transaction_ref else {
             return Ok(());

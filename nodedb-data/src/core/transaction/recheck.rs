@@ -17,12 +17,13 @@ use crate::core::write::check_row;
 use crate::shard::insert::Inserts;
 use crate::shard::table::Table;
 
-/// [`Table::indexes_added`] of each table when the transaction's first row for it was checked.
+/// For each table, the value of [`Table::indexes_added`] when the transaction checked its first row for that table.
 #[derive(Default)]
 pub(super) struct IndexesSeen(RefCell<BTreeMap<(ShardId, CollectionId), u64>>);
 
 impl Transaction {
-    /// Fails for a row that the table or one of its indexes cannot take.
+    /// Fails if the table or one of its indexes cannot accept the row. Also records which indexes the transaction has
+    /// checked its rows against.
     pub fn check_row(&self, table: &Table, row: &[u8]) -> Result<()> {
         let mut seen = self.indexes_seen.0.borrow_mut();
         seen.entry((table.shard, table.id))
@@ -30,7 +31,7 @@ impl Transaction {
         check_row(table, row)
     }
 
-    /// Whether all its rows in the table were checked against the indexes that the table has now.
+    /// Whether all the transaction's rows in the table were checked against the table's current indexes.
     pub(super) fn has_seen_indexes(&self, table: &Table) -> bool {
         let seen = self.indexes_seen.0.borrow();
         !table.is_indexed() || seen.get(&(table.shard, table.id)) == Some(&table.indexes_added())
@@ -38,7 +39,8 @@ impl Transaction {
 }
 
 impl State {
-    /// Fails if a table was dropped since the rows were written, or has got an index that refuses one of them.
+    /// Checks a transaction's rows again before its vote. Fails if a table was dropped since they were written, or has a
+    /// new index that rejects one of them.
     pub(super) async fn recheck(&self, transaction: &Transaction, parts: &[Part]) -> Result<()> {
         for part in parts {
             if part.table.is_dropped() {

@@ -6,8 +6,8 @@ use nodedb_types::ShardId;
 use crate::core::commit::{Part, RECORDS_BYTES_MAX};
 use crate::shard::effect::RowEffect;
 
-/// Whether the records of all effects fit one frame, with a decision for so many participants; it is not counted
-/// further than that.
+/// Whether the records of all effects fit into one WAL frame, together with a commit decision for `participants` shards. It
+/// stops counting once the frame is full.
 pub(super) fn fits_a_frame(parts: &[Part], participants: usize) -> bool {
     let decision = crate::wal::codec::RECORD_HEADER_BYTES + 2 + participants * 2;
     let mut room = RECORDS_BYTES_MAX - decision;
@@ -29,7 +29,8 @@ pub(super) fn room_for_effects(participants: usize) -> usize {
     RECORDS_BYTES_MAX - (crate::wal::codec::RECORD_HEADER_BYTES + 2 + participants * 2 + 4)
 }
 
-/// How many of the effects fit so many bytes; at least one. They end before a large one.
+/// Returns how many leading effects fit into `room` bytes, but at least one. The count stops before the effect of a large
+/// row.
 pub(super) fn fitting(effects: &[RowEffect], mut room: usize) -> usize {
     let fits = |effect: &&RowEffect| match room.checked_sub(effect.encoded_bytes()) {
         Some(left) => {
@@ -41,7 +42,7 @@ pub(super) fn fitting(effects: &[RowEffect], mut room: usize) -> usize {
     effects.iter().take_while(fits).count().max(1)
 }
 
-/// Participants: their number (2 bytes), then each shard (2).
+/// Encodes the participants of a transaction: their number in 2 bytes, then each shard id in 2 bytes.
 pub(super) fn put_participants(out: &mut Vec<u8>, participants: &[ShardId]) {
     let count = u16::try_from(participants.len()).expect("at most 256 shards");
     out.extend_from_slice(&count.to_le_bytes());

@@ -9,15 +9,15 @@ use crate::index::step::{Step, Stop, pay};
 use crate::pace::{BLOCK_OPERATION, Budget, INDEX_STEP};
 use crate::row_set::{RowSet, RowSetBuilder};
 
-/// Finding one value among many.
+/// The cost of looking up one value in the index, in work units.
 pub(super) const LOOKUP: u32 = 3 * INDEX_STEP;
 
 #[derive(Default)]
 pub(super) struct Gathered {
     builder: RowSetBuilder,
-    /// Rows put into it so far.
+    /// The number of rows collected so far.
     pub(super) met: u64,
-    /// Ranges that are done.
+    /// The number of key ranges that are completely collected.
     pub(super) ranges: usize,
     /// Where the next one goes on. A key stays a good position whatever is inserted or removed.
     from: Option<(Vec<u8>, u32)>,
@@ -30,7 +30,8 @@ impl Gathered {
         self.rows.is_some()
     }
 
-    /// Adds the rows of the wanted values of the next range, from `low` up to, and without, `high`.
+    /// Collects the next key range, from `low` (inclusive) to `high` (exclusive). It adds the rows of the values that
+    /// `is_wanted` accepts.
     pub(super) fn add(
         &mut self,
         values: &Values,
@@ -79,7 +80,7 @@ impl Gathered {
         scanned?.then_some(()).ok_or(Stop::Spent)
     }
 
-    /// The set, once all ranges are added.
+    /// Returns the set of collected rows. Call it after all ranges are added.
     pub(super) fn finish(&mut self) -> &RowSet {
         self.rows.get_or_insert_with(|| self.builder.finish())
     }

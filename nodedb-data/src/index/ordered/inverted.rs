@@ -32,7 +32,7 @@ pub struct Inverted {
     columns: Vec<(usize, DataType, Class)>,
 }
 
-/// An op that is made ready.
+/// A prepared predicate of an inverted index.
 pub struct InvertedSource {
     keys: Keys,
     formula: Formula,

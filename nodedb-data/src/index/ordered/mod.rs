@@ -43,7 +43,7 @@ const BRANCH_BYTES_PER_UNIT: usize = 64;
 /// Entries that are hashed in one piece.
 const HASHED: usize = 128;
 
-/// One column of one collection on one shard.
+/// An ordered index (`btree`) over one column of one table on one shard.
 pub struct Ordered {
     column: usize,
     data_type: DataType,
@@ -59,7 +59,7 @@ struct Content {
     nulls: RowSet,
     /// Their id in snapshots; none once they have changed.
     nulls_id: Option<u64>,
-    /// The same sets while a snapshot is loaded.
+    /// The sets of rows that have been read so far while a snapshot is being loaded.
     loader: Sets,
 }
 
@@ -111,7 +111,7 @@ impl Content {
     }
 }
 
-/// Where a row stands.
+/// The sort key of a row in an ordered index: the order-preserving bytes of its value, or NULL.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Order {
     Value(Box<[u8]>),
@@ -250,7 +250,7 @@ fn add_hashes(
     }
 }
 
-/// Where a survey stands: behind an entry.
+/// The position of the hash scan that `CHECK COLLECTION` runs on an ordered index: the last entry that it has hashed.
 #[derive(Default)]
 pub struct OrderedHashScan {
     after: Option<OrderPosition>,

@@ -11,12 +11,13 @@ use crate::index::codec::{Reader, ids_bytes, read_block_head};
 use crate::index::pages::Content;
 use crate::index::snapshot::malformed;
 
-/// Order bytes, and a block or [`BEHIND`].
+/// A key in the tree of an ordered index: the order-preserving bytes of a value, and a block number or [`BEHIND`].
 pub(super) type Key<'a> = (&'a [u8], u32);
 
-/// In a key: behind all blocks of the value.
+/// A block number that makes a key sort after all real blocks of its value.
 pub(super) const BEHIND: u32 = 1 << 16;
-/// Before and behind all keys. Order bytes begin with a small tag.
+/// A key that sorts before all other keys. Its counterpart `LAST` sorts after them, because encoded values begin with a
+/// small tag.
 pub(super) const FIRST: Key<'static> = (&[], 0);
 pub(super) const LAST: Key<'static> = (&[u8::MAX], 0);
 
@@ -32,7 +33,7 @@ struct Entry<T> {
     item: T,
 }
 
-/// Items by ascending key. The values of all keys lie in one allocation.
+/// A tree node: items sorted by key. The value bytes of all keys share one allocation.
 #[derive(Clone)]
 pub(super) struct Node<T> {
     values: Vec<u8>,
@@ -77,18 +78,18 @@ impl<T> Node<T> {
         &mut self.entries[at].item
     }
 
-    /// Where a key is, or where it would be.
+    /// Binary search for a key. Returns `Ok` with its position, or `Err` with the position at which it would be inserted.
     pub(super) fn search(&self, key: Key<'_>) -> Result<usize, usize> {
         self.entries
             .binary_search_by(|entry| entry.key(&self.values).cmp(&key))
     }
 
-    /// How many keys are smaller.
+    /// The number of keys in the node that are smaller than `key`.
     pub(super) fn rank(&self, key: Key<'_>) -> usize {
         self.search(key).unwrap_or_else(|at| at)
     }
 
-    /// Whether all keys are smaller.
+    /// Whether all keys in the node are smaller than `key`.
     pub(super) fn is_before(&self, key: Key<'_>) -> bool {
         self.entries
             .last()
@@ -115,7 +116,7 @@ impl<T> Node<T> {
         entry.item
     }
 
-    /// Takes the entries from this one on out. Neither half keeps memory that it does not need.
+    /// Moves the entries from position `at` on into a new node and returns it. Neither node keeps spare capacity.
     pub(super) fn split_off(&mut self, at: usize) -> Node<T> {
         let right = self.take_from(at);
         *self = self.take_from(0);
@@ -152,11 +153,11 @@ pub(super) fn read_value<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8]> {
     reader.take(usize::from(len))
 }
 
-/// Keys with their rows.
+/// A leaf of an ordered index: sorted keys, each with its rows.
 #[derive(Clone, Default)]
 pub(super) struct Leaf {
     pub(super) node: Node<Postings>,
-    /// Bytes of its page.
+    /// The encoded size of the leaf's page, in bytes.
     pub(super) bytes: usize,
     /// Heap bytes of the postings.
     heap: usize,
@@ -182,13 +183,13 @@ impl Leaf {
         self.count_in(self.node.len() - 1);
     }
 
-    /// Rows of the keys from `low` up to, and without, `high`.
+    /// Counts the rows of the keys from `low` (inclusive) to `high` (exclusive).
     pub(super) fn rows(&self, low: Key<'_>, high: Key<'_>) -> u64 {
         let entries = self.node.rank(low)..self.node.rank(high);
         entries.map(|at| self.node.item(at).len() as u64).sum()
     }
 
-    /// True when the row was not there.
+    /// Adds a row under a key. Returns true if it was not there yet.
     pub(super) fn insert(&mut self, key: Key<'_>, row: u16) -> bool {
         let (at, is_new) = match self.node.search(key) {
             Ok(at) => {
@@ -204,7 +205,7 @@ impl Leaf {
         is_new
     }
 
-    /// True when the row was there.
+    /// Removes a row from a key. Returns true if it was there.
     pub(super) fn remove(&mut self, key: Key<'_>, row: u16) -> bool {
         let found = self.node.search(key).ok();
         let Some(at) = found.filter(|at| self.node.item(*at).next(row) == Some(row)) else {
@@ -221,9 +222,8 @@ impl Leaf {
         true
     }
 
-    /// Takes half of the bytes of a leaf with several entries out. The last leaf, when it has grown at its last key,
-    /// keeps all others, so that ascending values fill their leaves. Also returns the key from which on
-    /// the new leaf takes entries.
+    /// Splits a leaf with several entries in half by bytes. Returns the new right leaf and the lower bound of its keys. If
+    /// the tree's last leaf has grown at its last key, only that entry moves, so that ascending inserts fill their leaves.
     pub(super) fn split(&mut self, grown: Key<'_>, is_last: bool) -> (Leaf, (Vec<u8>, u32)) {
         let last = self.node.len() - 1;
         let keep = match is_last && self.node.key(last) == grown {

@@ -9,7 +9,7 @@ use crate::row_set::BlockSet;
 #[derive(Clone, Debug)]
 pub(super) enum Postings {
     One(u16),
-    /// Not empty.
+    /// The rows as a set, which is never empty.
     Many(Box<BlockSet>),
 }
 
@@ -29,7 +29,7 @@ impl Postings {
         }
     }
 
-    /// True when it was not there.
+    /// Adds a row. Returns true if it was not there yet.
     pub(super) fn insert(&mut self, row: u16) -> bool {
         match self {
             Postings::One(only) if *only == row => false,

@@ -21,12 +21,12 @@ use crate::row_set::{BlockSet, RowSet};
 
 /// Up to this many values are looked up anew in each block.
 const LOOKUPS_MAX: usize = 16;
-/// Entries looked at for an estimate.
+/// The number of entries that are sampled for an estimate.
 pub(super) const SAMPLE: usize = 32;
 
 type Bytes = Box<[u8]>;
 
-/// A predicate made ready.
+/// A prepared predicate of an ordered index.
 pub struct OrderedSource {
     predicate: Predicate,
     /// Rows for which it is true, as of when the estimate was made.
@@ -127,7 +127,8 @@ impl OrderedSource {
         })
     }
 
-    /// Rows of the index for which it is true; `None` for a list that is long or whose leaves are not in memory.
+    /// Counts the index's rows that match the predicate. Returns `None` for a list of values that is long or whose leaves
+    /// are not in memory.
     pub(super) fn count(&self, index: &Ordered) -> Step<Option<u64>> {
         let values = &index.content.values;
         let of_value = |value: &[u8]| values.count((value, 0), (value, BEHIND));
@@ -229,7 +230,7 @@ impl OrderedSource {
         Ok(gathered.finish())
     }
 
-    /// The value of the predicate for the order bytes of a row.
+    /// Evaluates the predicate for the sort key of a row. `None` means unknown.
     pub(super) fn matches(&self, order: &Order) -> Option<bool> {
         match (&self.predicate, order) {
             (Predicate::IsNull, order) => Some(matches!(order, Order::Null)),

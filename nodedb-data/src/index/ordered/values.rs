@@ -24,7 +24,7 @@ use crate::index::snapshot::{LoadedPart, SnapshotPart, malformed};
 use crate::index::step::Step;
 use crate::store::extent::BLOCK_BYTES;
 
-/// Bytes of a leaf with several entries.
+/// The maximum size in bytes of a leaf that has several entries.
 pub(super) const LEAF_BYTES: usize = BLOCK_BYTES;
 /// A branch has a leaf for so many bytes of a leaf.
 const BYTES_PER_CHILD: usize = 32;
@@ -132,7 +132,7 @@ impl Values {
         }
     }
 
-    /// Rows of all values.
+    /// The total number of rows over all values.
     pub(super) fn rows(&self) -> u64 {
         self.rows
     }
@@ -195,8 +195,8 @@ impl Values {
         })
     }
 
-    /// Shows the entries from `low` up to, and without, `high` as long as `see` returns true. True when it has
-    /// shown all.
+    /// Calls `see` for each entry from `low` (inclusive) to `high` (exclusive), until it returns false. Returns true if all
+    /// entries were visited.
     pub(super) fn scan(
         &self,
         low: Key<'_>,
@@ -229,8 +229,8 @@ impl Values {
         Ok(None)
     }
 
-    /// Shows values and rows behind `after` as long as `see` returns true. The rows of a value ascend in both
-    /// directions. True when it has shown all.
+    /// Calls `see` with each value and row that follows `after` in the given direction, until it returns false. The rows of
+    /// one value ascend in both directions. Returns true if all were visited.
     pub(super) fn walk(
         &self,
         direction: Direction,
@@ -286,7 +286,7 @@ impl Values {
         sums.before(at.branch) + self.branches[at.branch].rows_before(at.leaf)
     }
 
-    /// Rows from `low` up to, and without, `high`, which is not smaller.
+    /// Counts the rows with keys from `low` (inclusive) to `high` (exclusive). `high` must not be smaller than `low`.
     pub(super) fn count(&self, low: Key<'_>, high: Key<'_>) -> Step<u64> {
         let Some((first, last)) = self.locate(low).zip(self.locate(high)) else {
             return Ok(0);
@@ -298,7 +298,8 @@ impl Values {
         Ok(self.rows_before(last) + self.leaf(last)?.rows(FIRST, high) - below)
     }
 
-    /// The same without a read: it may be wrong by the rows of a leaf at each end.
+    /// Estimates the number of rows with keys from `low` (inclusive) to `high` (exclusive), without reading from disk. The
+    /// result may be off by the rows of one leaf at each end.
     pub(super) fn estimate(&self, low: Key<'_>, high: Key<'_>) -> u64 {
         let before = |key| self.locate(key).map_or(0, |at| self.rows_before(at));
         self.count(low, high)
@@ -324,8 +325,8 @@ impl Values {
         }
     }
 
-    /// Adds an entry that is pinned. The inserts of a change come before its removals: when a leaf goes, its keys
-    /// belong to one that is not pinned.
+    /// Adds an entry. Its leaf must be pinned. A change must do its inserts before its removals, because the keys of a
+    /// removed leaf pass to a leaf that is not pinned.
     pub(super) fn insert(&mut self, value: &[u8], row: u32) -> Result<()> {
         let key = key_of(value, row);
         let at = self.locate(key).unwrap_or_else(|| {
@@ -380,7 +381,7 @@ impl Values {
         }
     }
 
-    /// Removes an entry that is pinned, if it is there.
+    /// Removes an entry if it exists. Its leaf must be pinned.
     pub(super) fn remove(&mut self, value: &[u8], row: u32) -> Result<()> {
         let key = key_of(value, row);
         let Some(at) = self.locate(key) else {
@@ -432,7 +433,7 @@ impl Values {
         })
     }
 
-    /// Adds a branch of a snapshot behind all others.
+    /// Loads one branch from a snapshot and appends it after all other branches.
     pub(super) fn load(&mut self, part: &mut LoadedPart<'_>) -> Result<()> {
         let (reader, mut leaves) = (&mut part.reader, Node::default());
         while leaves.len() == 0 || !reader.is_at_end() {

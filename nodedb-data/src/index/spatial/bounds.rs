@@ -1,6 +1,6 @@
 //! Bounding boxes in f32, rounded outwards, and their order along a Hilbert curve.
 
-/// A box that surely holds a geometry.
+/// A bounding box in `f32`, rounded outwards so that it always contains its geometry.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Bounds {
     min: [f32; 2],
@@ -26,7 +26,7 @@ fn up(x: f64) -> f32 {
 }
 
 impl Bounds {
-    /// Around `[min x, min y, max x, max y]`.
+    /// Returns the box around `[min x, min y, max x, max y]`, rounded outwards to `f32`.
     pub(super) fn around([x0, y0, x1, y1]: [f64; 4]) -> Bounds {
         Bounds {
             min: [down(x0), down(y0)],
@@ -34,7 +34,7 @@ impl Bounds {
         }
     }
 
-    /// As snapshots have them: the least coordinates, then the largest.
+    /// Encodes the box as snapshots store it: the minimum coordinates, then the maximum coordinates.
     pub(super) fn to_bytes(self) -> [u8; 16] {
         let mut bytes = [0; 16];
         let numbers = self.min.into_iter().chain(self.max);
@@ -52,19 +52,19 @@ impl Bounds {
         }
     }
 
-    /// `[min x, min y, max x, max y]`.
+    /// Returns the box as `[min x, min y, max x, max y]` in `f64`.
     pub(super) fn wide(&self) -> [f64; 4] {
         let ([x0, y0], [x1, y1]) = (self.min, self.max);
         [x0.into(), y0.into(), x1.into(), y1.into()]
     }
 
-    /// They have a point in common.
+    /// Whether this box intersects the given box. Touching counts.
     pub(super) fn meets(&self, [x0, y0, x1, y1]: &[f64; 4]) -> bool {
         let [a0, b0, a1, b1] = self.wide();
         a0 <= *x1 && a1 >= *x0 && b0 <= *y1 && b1 >= *y0
     }
 
-    /// The other lies within.
+    /// Whether this box contains the given box.
     pub(super) fn covers(&self, [x0, y0, x1, y1]: &[f64; 4]) -> bool {
         let [a0, b0, a1, b1] = self.wide();
         a0 <= *x0 && a1 >= *x1 && b0 <= *y0 && b1 >= *y1
@@ -77,7 +77,7 @@ impl Bounds {
         }
     }
 
-    /// The part of its area that the other covers, of 1.
+    /// The fraction of this box's area that the given box covers, from 0 to 1.
     pub(super) fn share(&self, [x0, y0, x1, y1]: &[f64; 4]) -> f64 {
         let [a0, b0, a1, b1] = self.wide();
         let along = |a0: f64, a1: f64, x0: f64, x1: f64| {
@@ -94,17 +94,17 @@ impl Bounds {
     }
 }
 
-/// How coordinates are laid out for the curve.
+/// The coordinate space, which decides how coordinates are mapped to the Hilbert curve.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum World {
-    /// Degrees.
+    /// Coordinates are longitude and latitude in degrees.
     Globe,
-    /// Any finite numbers.
+    /// Coordinates are any finite numbers.
     Plane,
 }
 
 impl World {
-    /// The position of the middle along the curve.
+    /// The position of the box's centre on the Hilbert curve.
     pub(super) fn key(self, bounds: &Bounds) -> u64 {
         let middle = |axis: usize| bounds.min[axis] / 2.0 + bounds.max[axis] / 2.0;
         match self {

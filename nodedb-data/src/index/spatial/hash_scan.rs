@@ -28,7 +28,7 @@ pub(super) fn row_hash(row: u32, spatial_value: Option<SpatialValue<'_>>) -> u64
             .map_or(0, |bounds| bounds_hash(row, bounds))
 }
 
-/// Where a walk over all entries stands.
+/// The position of the hash scan that `CHECK COLLECTION` runs over all entries of a spatial index.
 #[derive(Default)]
 pub struct SpatialHashScan {
     /// The last row of the store that was hashed.

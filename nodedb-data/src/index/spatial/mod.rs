@@ -52,7 +52,7 @@ const VERSION: u16 = 2;
 /// With more runs, writers help to merge them.
 const RUNS_MAX: usize = 32;
 
-/// One column of one collection on one shard.
+/// The spatial index (`rtree`) of one column of one table on one shard.
 pub struct SpatialIndex {
     column: usize,
     is_geodetic: bool,

@@ -18,7 +18,7 @@ pub(super) struct PointPage {
     rows: Vec<Points>,
 }
 
-/// The first surrogate of the chunk of a row.
+/// The first row id of the chunk that contains `row`.
 pub(super) fn chunk_of(row: u32) -> u32 {
     row - row % CHUNK_IDS
 }
@@ -42,7 +42,7 @@ impl PointPage {
         self.has(row).then(|| self.rows[word][at])
     }
 
-    /// The 64 rows from `first` on: a bit for each that has a point, and the points.
+    /// Returns the points of the 64 rows from `first` on, and a bitmask of the rows that have a point.
     #[inline]
     pub(super) fn row(&self, first: u32) -> Option<(u64, &Points)> {
         let (word, _) = split(first);

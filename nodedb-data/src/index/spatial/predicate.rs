@@ -16,18 +16,18 @@ use super::store::{LARGE, SpatialValue};
 
 /// A radius that surely holds all that geographies call touching, metres.
 const TOUCHING_M: f64 = 1e-3;
-/// The grain in which answers are paid. A prepared circle decides so many points in a unit where
-/// they stand in a row.
+/// The number of steps in one work unit. Spatial tests are charged in steps: a prepared circle tests this many consecutive
+/// points in one unit.
 pub(super) const STEPS_PER_UNIT: u32 = 64;
-/// Steps of deciding a point by a prepared circle where few of its row are wanted.
+/// The cost in steps of testing a point against a prepared circle, if few of the 64 points in its group are wanted.
 pub(super) const SCATTERED: u32 = 4;
-/// Steps of deciding one point by itself.
+/// The cost in steps of testing one point on its own.
 pub(super) const SINGLE: u32 = 12;
-/// Units of [`Predicate::prepare`].
+/// The cost of [`Predicate::prepare`], in work units.
 pub(super) const PREPARE_UNITS: u32 = 20;
 /// Circles that reach beyond this latitude are not prepared, degrees. Prices alone rely on it.
 const PREPARED_LATITUDE_MAX: f64 = 80.0;
-/// Units of measuring a geodesic.
+/// The cost of measuring one geodesic distance, in work units.
 pub(super) const GEODESIC: u32 = 20;
 /// Measured points whose answers are kept. Many rows may stand for one town.
 const MEASURED_MAX: usize = 1024;
@@ -51,7 +51,7 @@ enum Relation {
 pub(super) struct Predicate {
     relation: Relation,
     shape: Geometry,
-    /// The same, if it is planar.
+    /// The prepared form of `shape`, if the shape is planar.
     plane: Option<prepared::Prepared>,
     /// Of a geography within a distance of a point.
     circle: Option<Circle>,
@@ -67,7 +67,8 @@ pub(super) struct Predicate {
 }
 
 impl Predicate {
-    /// Fails as the row-wise form would for every row, such as for a negative distance.
+    /// Creates the predicate for a spatial operation. Returns the error that row-by-row evaluation would raise for every
+    /// row, for example for a negative distance.
     pub(super) fn new(op: &Op, is_geodetic: bool) -> Result<Predicate> {
         let (relation, shape) = match op {
             Op::DWithin { shape, distance } => (Relation::DWithin(*distance), shape),
@@ -161,7 +162,7 @@ impl Predicate {
         self.shape.srid()
     }
 
-    /// Makes the exact answer cheaper for many points; true when that had not been done yet.
+    /// Prepares the predicate's circle, which makes testing many points cheaper. Returns true if this call prepared it.
     pub(super) fn prepare(&mut self) -> bool {
         let Some(circle) = &mut self.circle else {
             return false;
@@ -171,8 +172,8 @@ impl Predicate {
         !was_prepared && circle.prepared().is_some()
     }
 
-    /// Decides most points, where it has been prepared for that and the answer says nothing else
-    /// than on which side of a circle they lie.
+    /// Returns the fast test that decides most points. Returns `None` unless the predicate only asks whether a point lies
+    /// in a circle, and that circle has been prepared.
     pub(super) fn prepared(&self) -> Option<Prepared<'_>> {
         match self.relation {
             Relation::DWithin(_) => self.circle.as_ref()?.prepared(),
@@ -180,18 +181,18 @@ impl Predicate {
         }
     }
 
-    /// Units of the exact answer for a point.
+    /// The cost of the exact test of one point, in work units.
     pub(super) fn units(&self) -> u32 {
         self.units
     }
 
-    /// Steps, of which [`STEPS_PER_UNIT`] make a unit, of the exact answer for most points
-    /// of many.
+    /// The typical cost in steps of the exact test of one point, when many points are tested. [`STEPS_PER_UNIT`] steps make
+    /// one work unit.
     pub(super) fn steps(&self) -> u32 {
         self.steps
     }
 
-    /// False where it is false for all geometries within the bounds.
+    /// Whether a geometry inside `bounds` may match the predicate. False means that none does.
     pub(super) fn may_hold(&self, bounds: &Bounds) -> bool {
         match self.relation {
             Relation::Contains => self.boxes.iter().any(|b| bounds.covers(b)),
@@ -199,7 +200,7 @@ impl Predicate {
         }
     }
 
-    /// The exact answer, and the steps it took.
+    /// Tests a geometry exactly. Returns whether it matches, and the cost of the test in steps.
     #[inline]
     pub(super) fn holds(&self, spatial_value: &SpatialValue<'_>) -> Result<(bool, u32)> {
         match (spatial_value, &self.circle) {

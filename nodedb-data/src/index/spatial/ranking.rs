@@ -33,7 +33,7 @@ use crate::index::top::Top;
 use crate::pace::{BLOCK_OPERATION, Turn};
 use crate::row_set::RowSet;
 
-/// Up to so many allowed rows are measured without a search.
+/// If at most this many rows are allowed, a ranking measures their distances directly instead of searching the tree.
 pub(super) const FEW: u64 = 64;
 /// Units of looking at the geometries in a node.
 const NODE_UNITS: u32 = 12;
@@ -149,7 +149,8 @@ pub struct SpatialRanking {
     /// Rows with larger distances are not wanted.
     confined: Option<f64>,
     search: Option<Search>,
-    /// [`FEW`]; small indexes of tests are searched with less.
+    /// The number of allowed rows up to which the tree is not searched. It is [`FEW`], except that tests lower it to search
+    /// small indexes.
     pub(super) few: u64,
 }
 
@@ -167,7 +168,7 @@ impl SpatialRanking {
         self.confined = Some(distance);
     }
 
-    /// The distance of a row by itself.
+    /// Computes the distance of a single geometry, without using the tree.
     pub(super) fn score(&self, spatial_value: &SpatialValue<'_>) -> Result<Option<f64>> {
         self.measure
             .distance(spatial_value)

@@ -61,7 +61,7 @@ impl Content for Vec<Entry> {
     }
 }
 
-/// The entries of a lowest node. It keeps their page in memory.
+/// The entries of one leaf node of a packed R-tree. It keeps their page in memory.
 pub(super) struct Leaf(Rc<Vec<Entry>>, Range<usize>);
 
 impl Deref for Leaf {
@@ -72,32 +72,32 @@ impl Deref for Leaf {
     }
 }
 
-/// What a node holds.
+/// The children of a node in a packed R-tree: entries, or nodes of the level below.
 pub(super) enum Children<'a> {
     Entries(Leaf),
-    /// Nodes of the level below, and the position of the first there.
+    /// The position of the first child node in the level below, and the bounds of the child nodes.
     Nodes(u32, &'a [Bounds]),
 }
 
-/// Its entries never change once it is made.
+/// A packed R-tree. Its entries never change after it is built.
 pub(super) struct Run {
     /// Its name in snapshots.
     id: u64,
     pages: PageList,
     len: usize,
-    /// Rows whose entry here is that of their present geometry.
+    /// The rows whose entry in this run still describes their current geometry.
     pub(super) live: RefCell<RowSet>,
     /// The lowest first; the highest has one node.
     levels: Vec<Vec<Bounds>>,
 }
 
 impl Run {
-    /// Entries, stale ones too.
+    /// The number of entries, including stale entries.
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    /// The leaf that begins at an entry.
+    /// Returns the leaf that begins at entry `at`.
     pub(super) fn leaf(&self, at: usize) -> Step<Leaf> {
         let first = at % PAGE_ENTRIES;
         Ok(Leaf(
@@ -106,12 +106,12 @@ impl Run {
         ))
     }
 
-    /// The level of the one node that holds all; 0 is the lowest.
+    /// The level of the root node. Level 0 is the lowest.
     pub(super) fn top_level(&self) -> u32 {
         self.levels.len() as u32 - 1
     }
 
-    /// What the node at a position of a level holds.
+    /// Returns the children of the node at position `at` of a level.
     pub(super) fn children(&self, level: u32, at: u32) -> Step<Children<'_>> {
         let (first, level) = (at as usize * FANOUT, level as usize);
         let range = |len: usize| first..(first + FANOUT).min(len);
@@ -124,8 +124,8 @@ impl Run {
         })
     }
 
-    /// From the leaf that begins at entry `at`: its entries if its bounds and those of all nodes
-    /// that begin there are met, and the entry to go on with.
+    /// Takes one search step at the leaf that begins at entry `at`. Returns the leaf if `meets` accepts its bounds and
+    /// those of all nodes that begin there. Also returns the entry at which the search continues.
     pub(super) fn step(
         &self,
         at: usize,
@@ -142,7 +142,8 @@ impl Run {
         Ok((Some(self.leaf(at)?), end))
     }
 
-    /// Entries that meet the boxes, were they spread evenly in the nodes of a middle level.
+    /// Estimates how many entries intersect the boxes. It assumes that the entries are spread evenly within the nodes of a
+    /// middle level.
     pub(super) fn estimate(&self, boxes: &[[f64; 4]]) -> f64 {
         let nodes_of = |(level, nodes): (usize, &Vec<Bounds>)| {
             let per_node = (self.len as f64 / nodes.len() as f64)
@@ -179,7 +180,7 @@ impl Run {
     }
 }
 
-/// Makes a run from entries in its order, or from a snapshot.
+/// Builds a run from entries in Hilbert order, or from a snapshot.
 pub(super) struct Builder {
     run: Run,
     page: Vec<Entry>,
@@ -232,7 +233,7 @@ impl Builder {
         *len += entries;
     }
 
-    /// Reads what a snapshot says of the next page.
+    /// Reads the description of the run's next page from a snapshot.
     pub(super) fn read_page(&mut self, reader: &mut Reader<'_>) -> Result<()> {
         self.run.pages.adopt(reader)?;
         let entries = usize::from(reader.u16()?);
@@ -248,7 +249,7 @@ impl Builder {
         Ok(())
     }
 
-    /// `None` when it has no entries.
+    /// Returns the finished run, or `None` if it has no entries.
     pub(super) fn finish(mut self, id: u64, live: RowSet) -> Option<Rc<Run>> {
         self.end_page();
         self.run.levels.iter_mut().for_each(Vec::shrink_to_fit);

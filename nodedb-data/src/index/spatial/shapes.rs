@@ -43,8 +43,8 @@ impl ShapePage {
         }
     }
 
-    /// Takes the last shapes out of a page that is too large: their first row and their page. They fill at most
-    /// half of it, or are one.
+    /// Splits the page if it is too large, by moving its last shapes to a new page. Returns the first row of the new page,
+    /// and that page. The new page is at most half full, or holds a single shape.
     pub(super) fn split(&mut self) -> Option<(u32, ShapePage)> {
         if self.bytes <= PAGE_BYTES {
             return None;

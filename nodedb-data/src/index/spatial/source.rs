@@ -24,15 +24,15 @@ use crate::index::{Estimate, Truth};
 use crate::pace::{BLOCK_OPERATION, Budget};
 use crate::row_set::{BlockBuilder, BlockSet, RowSet, RowSetBuilder};
 
-/// From so many rows of a block on, it pays to make asking cheaper.
+/// The minimum number of rows to test in a block at which it pays to prepare the predicate.
 pub(super) const PREPARE_MIN: usize = 300;
-/// Rows that are decided before the turn is looked at again.
+/// The number of rows that are tested between two checks of the turn's budget.
 pub(super) const PIECE: usize = 256;
 /// Up to so many of 64 points in a row are decided by themselves, which is then cheaper than to
 /// decide them all.
 const SCATTERED_MAX: u32 = STEPS_PER_UNIT / SCATTERED / 2;
 
-/// A predicate made ready.
+/// A prepared predicate of a spatial index.
 pub struct SpatialSource {
     pub(super) predicate: Predicate,
     /// Rows for which it is true, as far as can be told beforehand.
@@ -44,7 +44,8 @@ pub struct SpatialSource {
     proposals: Candidates,
     /// The block that is not answered yet.
     asking: Option<BlockCheck>,
-    /// [`PREPARE_MIN`], and [`PIECE`] at the most: small blocks of tests reach as much with less.
+    /// The number of rows from which the predicate is prepared, normally [`PREPARE_MIN`]. Tests lower it, and `piece` from
+    /// [`PIECE`], so that small blocks reach the same code.
     pub(super) prepare_min: usize,
     pub(super) piece: usize,
 }
@@ -87,8 +88,8 @@ impl SpatialSource {
         }
     }
 
-    /// It is never prepared for rows that are asked at less: asking rows here is cheaper than
-    /// reading them.
+    /// Estimates the predicate's result size and cost. The setup cost is always 0, because testing rows in the index is
+    /// cheaper than reading them from the table.
     pub(super) fn estimate(&self) -> Estimate {
         let rows = match &self.proposals {
             Candidates::Gathered(rows) => rows.len(),

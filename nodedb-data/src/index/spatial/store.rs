@@ -21,7 +21,7 @@ use crate::index::step::Step;
 use crate::pace::Budget;
 use crate::row_set::{BlockSet, RowSet};
 
-/// Coordinates above this may be too large to measure on the plane; those rows are asked singly.
+/// Coordinates above this value may be too large for planar distances. Rows with such coordinates are tested one by one.
 pub(super) const LARGE: f64 = 1e100;
 
 /// A value of the indexed column.
@@ -29,7 +29,7 @@ pub(super) const LARGE: f64 = 1e100;
 pub(super) enum SpatialValue<'a> {
     /// A point that is not empty.
     Point { x: f64, y: f64, srid: i32 },
-    /// EWKB of anything else.
+    /// The EWKB of any geometry other than a non-empty point.
     Shape(&'a [u8]),
 }
 
@@ -59,12 +59,12 @@ impl<'a> SpatialValue<'a> {
         }
     }
 
-    /// None where it is empty.
+    /// Returns the bounding box, or `None` if the geometry is empty.
     pub(super) fn bounds(&self) -> Option<Bounds> {
         self.exact_bounds().map(Bounds::around)
     }
 
-    /// Of the entry that `surrogate` has with this geometry.
+    /// The hash of the index entry for the row `surrogate` with this geometry.
     pub(super) fn hash(&self, surrogate: u32) -> u64 {
         let seed = u64::from(surrogate);
         match self {
@@ -80,12 +80,12 @@ impl<'a> SpatialValue<'a> {
     }
 }
 
-/// Of the entry that a row with NULL has.
+/// The hash of the index entry for a row whose geometry is NULL.
 pub(super) fn null_hash(surrogate: u32) -> u64 {
     xxh3_64_with_seed(&[], u64::from(surrogate))
 }
 
-/// A geometry as the store gives it.
+/// A geometry that was read from the spatial index's store.
 pub(super) enum StoredValue {
     Point([f64; 2], i32),
     Shape(Rc<[u8]>),
@@ -100,7 +100,7 @@ impl StoredValue {
     }
 }
 
-/// Parts that the store has in a snapshot.
+/// The number of parts that the geometry store writes to an index snapshot.
 pub(super) const PARTS: usize = 4;
 
 pub(super) struct Store {
@@ -148,7 +148,7 @@ impl Store {
         Ok(point.map(|point| StoredValue::Point(point, self.system_of(surrogate))))
     }
 
-    /// The points of the chunk of a row.
+    /// Returns the page with the points of the chunk that contains the row, if the chunk has one.
     pub(super) fn points(&self, surrogate: u32) -> Step<Option<Rc<PointPage>>> {
         self.points
             .get(chunk_of(surrogate))
@@ -168,7 +168,7 @@ impl Store {
         found.map_or(0, |(srid, _)| *srid)
     }
 
-    /// Pins what a change of the row needs.
+    /// Pins the pages that a change of the row needs.
     pub(super) fn pin(&self, surrogate: u32) {
         let shapes = self.shapes.floor(surrogate).map(|(_, page)| page);
         for page in self
@@ -181,7 +181,7 @@ impl Store {
         }
     }
 
-    /// Sets the geometry of a row that is pinned; `None` takes the row out.
+    /// Sets the geometry of a row, or removes the row if the value is `None`. The row's pages must be pinned.
     pub(super) fn set(
         &mut self,
         surrogate: u32,
@@ -276,12 +276,12 @@ impl Store {
         Ok(())
     }
 
-    /// Whether rows of a block have geometries that are no points.
+    /// Whether any row of the block has a geometry that is not a point.
     pub(super) fn has_shapes(&self, block: u16) -> bool {
         self.shaped.block(block).is_some()
     }
 
-    /// The next row that has a geometry or NULL.
+    /// Returns the first row after `after` that the store knows, whether it has a geometry or NULL.
     pub(super) fn next_after(&self, after: Option<u32>) -> Option<u32> {
         self.systems
             .values()
@@ -290,7 +290,7 @@ impl Store {
             .min()
     }
 
-    /// Rows that have a geometry.
+    /// The number of rows that have a geometry.
     pub(super) fn len(&self) -> u64 {
         self.systems.values().map(RowSet::len).sum()
     }
@@ -304,7 +304,8 @@ impl Store {
         self.block(block, |_| true)
     }
 
-    /// Rows of a block that must be asked singly about a shape in the given reference system.
+    /// Returns the rows of a block that must be tested one by one against a shape with this SRID, such as rows with another
+    /// SRID.
     pub(super) fn single(&self, block: u16, srid: i32) -> BlockSet {
         let mut rows = self.block(block, |system| system != srid);
         if let Some(odd) = self.odd.block(block) {
@@ -329,7 +330,7 @@ impl Store {
         self.systems.values().filter_map(next).min()
     }
 
-    /// The first block at or above `from` with rows that must be asked singly.
+    /// Returns the first block at or above `from` with rows that must be tested one by one against a shape with this SRID.
     pub(super) fn next_single_block(&self, from: u16, srid: i32) -> Option<u16> {
         let others = self.systems.iter().filter(|(system, _)| **system != srid);
         let next = others.filter_map(|(_, rows)| rows.next_block(from)).min();
@@ -354,7 +355,7 @@ impl Store {
         ]
     }
 
-    /// `sets` keeps what was read of a part between the turns.
+    /// Loads one part of the store from a snapshot. `sets` keeps the partly read content between turns.
     pub(super) fn load(
         &mut self,
         part: &mut LoadedPart<'_>,

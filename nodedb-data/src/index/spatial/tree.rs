@@ -19,7 +19,7 @@ use crate::index::step::{Step, pay};
 use crate::pace::Budget;
 use crate::row_set::RowSet;
 
-/// Entries of the tail before it is sealed: as many as can be sorted within a commit.
+/// The number of entries at which the R-tree's tail is sealed into a run. It is as many as can be sorted within a commit.
 pub(super) const TAIL_MAX: usize = 512;
 /// Runs of one size that are merged; up to twice as many where more are waiting.
 const MERGE_RUNS: usize = 4;
@@ -60,7 +60,7 @@ impl Tree {
         }
     }
 
-    /// A row has other bounds, or none.
+    /// Sets the bounding box of a row, or removes it if `bounds` is `None`. The row's old entries become stale.
     pub(super) fn set(&mut self, surrogate: u32, bounds: Option<Bounds>) {
         self.ids = None;
         self.tail_rows.remove(surrogate);
@@ -100,12 +100,12 @@ impl Tree {
         self.runs.extend(builder.finish(self.pages.part_id(), live));
     }
 
-    /// The runs and the entries of the tail as they are.
+    /// Returns the current runs and a copy of the tail's entries.
     pub(super) fn snapshot(&self) -> (Vec<Rc<Run>>, Vec<Entry>) {
         (self.runs.clone(), self.tail.clone())
     }
 
-    /// The parts are the tail, the live rows of each run, and the runs.
+    /// Returns the tree's snapshot parts: the tail, the live rows of all runs, and then the runs.
     pub(super) fn save(&mut self) -> Vec<SnapshotPart> {
         let [tail_id, live_id] = *self
             .ids
@@ -120,7 +120,8 @@ impl Tree {
         parts
     }
 
-    /// Reads the part that is `number` among those. `live` keeps the second until the runs have come.
+    /// Loads the tree's snapshot part with this `number`. Part 1 has the live rows of the runs, and `live` keeps them until
+    /// the runs are loaded.
     pub(super) fn load(
         &mut self,
         number: usize,
@@ -150,7 +151,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Merges until nothing is due.
+    /// Merges runs until no merge is due.
     pub(super) fn work(&mut self, budget: &Budget) -> Step<()> {
         loop {
             if self.merge.is_none() {
@@ -202,7 +203,7 @@ impl Tree {
         is_stale.then(|| self.runs.clone())
     }
 
-    /// Rows whose bounds are about to meet the boxes, from the upper levels alone.
+    /// Estimates how many rows have bounds that intersect the boxes, from the upper levels of the tree alone.
     pub(super) fn estimate(&self, boxes: &[[f64; 4]]) -> u64 {
         let tail = self.tail.iter().take(64);
         let met = |entry: &&Entry| boxes.iter().any(|b| entry.bounds.meets(b));
@@ -212,7 +213,7 @@ impl Tree {
         of_tail as u64 + of_runs.ceil() as u64
     }
 
-    /// Units of a walk that proposes so many rows.
+    /// The cost in work units of a tree search that yields `proposed` candidate rows.
     pub(super) fn walk_units(&self, proposed: u64) -> u64 {
         // A leaf is a unit by itself, and not all of its entries are met.
         let visits = proposed * 2 / VISITS_PER_UNIT as u64;
@@ -240,7 +241,8 @@ struct Input {
     run: Rc<Run>,
     /// Entries that have been read.
     read: usize,
-    /// Those of them that are left, with their positions on the curve; the next one last.
+    /// The entries that were read from the run but are not merged yet, each with its Hilbert key. The next entry to merge
+    /// is last.
     left: Vec<(u64, Entry)>,
 }
 
@@ -287,12 +289,11 @@ impl Merge {
     }
 }
 
-/// A walk over the entries whose bounds meet something, over as many turns as it takes.
+/// A search for the R-tree entries whose bounds intersect a query. It may take several turns.
 ///
-/// It sees an entry for every row that has its geometry since before the walk began and keeps it
-/// until the end: first the tail, then the runs as they are when the tail is through. Of a tail
-/// that is sealed meanwhile the run is among those, and what the next one holds is newer than the
-/// walk.
+/// It finds an entry for every row whose geometry does not change during the search. It reads the tail first, and then the
+/// runs that exist at that point. If the tail is sealed meanwhile, its run is among them, and the new tail holds only
+/// entries that are newer than the search.
 pub(super) enum Walk {
     Start,
     Tail {

@@ -51,7 +51,7 @@ enum Task {
     Link(Linking),
 }
 
-/// A change that has not begun.
+/// A queued change of the full-text index whose processing has not begun.
 pub(super) enum Change {
     Remove(u32),
     PutNull(u32),
@@ -147,7 +147,7 @@ impl Backlog {
         self.tasks.is_empty()
     }
 
-    /// Bytes that wait.
+    /// The bytes of memory that the queued changes use.
     pub(super) fn bytes(&self) -> usize {
         self.bytes + self.tasks.len() * size_of::<Task>()
     }
@@ -166,8 +166,8 @@ impl Backlog {
         self.tasks.push_back(Task::Read(reading));
     }
 
-    /// Gives up what was done of the change under way, which then begins anew. The tail must be sealed: it may
-    /// have links of a row that is not live in it.
+    /// Discards the progress of the current change, so that it starts again. The tail must be sealed, because it may have
+    /// postings of a row that is not live in it.
     pub(super) fn restart(&mut self) {
         let again = match self.tasks.pop_front() {
             None | Some(Task::Unlink(_)) => return,
@@ -184,7 +184,7 @@ impl Backlog {
         self.tasks.push_front(again);
     }
 
-    /// What waits, in order. Nothing is under way.
+    /// Returns the queued changes in order. No change may be partly applied.
     pub(super) fn changes(&self) -> Vec<Change> {
         let change = |task: &Task| match task {
             Task::Remove(row) => Change::Remove(*row),
@@ -195,7 +195,7 @@ impl Backlog {
         self.tasks.iter().map(change).collect()
     }
 
-    /// Puts a change behind those that wait.
+    /// Appends a change to the queue.
     pub(super) fn change(&mut self, change: Change) {
         match change {
             Change::Remove(row) => self.remove(row),
@@ -204,7 +204,7 @@ impl Backlog {
         }
     }
 
-    /// Applies all that waits.
+    /// Applies all queued changes, in steps.
     pub(super) fn advance(
         &mut self,
         corpus: &mut Corpus,

@@ -18,7 +18,7 @@ use nodedb_types::{Failure, Result};
 const K1: f64 = 1.2;
 const B: f64 = 0.75;
 
-/// What the statistics make of the terms.
+/// The BM25 weights of a query's terms, computed from the corpus statistics.
 pub(super) struct Weights {
     /// By scored term.
     idf: Vec<f64>,
@@ -90,13 +90,15 @@ impl Curve {
         self.limit * frequency / (frequency + self.base + self.slope * f64::from(length))
     }
 
-    /// A bound for postings with at most this frequency and at least this length per occurrence.
+    /// Returns an upper bound of the term's score, for postings with at most `frequency` and with at least `ratio` tokens
+    /// of document length per occurrence.
     #[inline]
     pub(super) fn bound(&self, (frequency, ratio): (f64, f64)) -> f64 {
         self.limit * frequency / (frequency + self.base + self.slope * ratio * frequency)
     }
 
-    /// A test of frequency and length for whether the part is at least `needed`. It does not divide.
+    /// Returns a function of frequency and document length that tests whether the term's score is at least `needed`. The
+    /// test uses no division.
     #[inline]
     pub(super) fn reaches(&self, needed: f64) -> impl Fn(u32, u32) -> bool {
         let (gain, base, slope) = (self.limit - needed, needed * self.base, needed * self.slope);

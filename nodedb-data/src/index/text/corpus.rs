@@ -25,14 +25,14 @@ use crate::index::step::{Step, pay};
 use crate::pace::Budget;
 use crate::row_set::RowSet;
 
-/// When the tail is full, how runs grow, how long a write may take.
+/// The tuning limits of a full-text index: the size of the tail, the growth of runs, and the work of one write.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     pub(super) tail_documents: usize,
     pub(super) page_bytes: usize,
     /// This many runs of similar size are merged into one.
     pub(super) fan_in: usize,
-    /// Units that `apply` may take; what is left of a row then waits in the backlog.
+    /// The work units that `apply` may spend on one row. The rest of the row's work then waits in the backlog.
     pub(super) apply_units: u32,
 }
 
@@ -123,7 +123,7 @@ impl Corpus {
         parts.filter(|part| !part.live.borrow().is_empty())
     }
 
-    /// All parts but the tail.
+    /// Returns the sealed parts of the index, which are all parts except the tail.
     pub(super) fn sealed(&self) -> &[Rc<Part>] {
         &self.parts[..self.parts.len() - 1]
     }
@@ -145,7 +145,7 @@ impl Corpus {
         self.nulls.insert(surrogate);
     }
 
-    /// Adds a document whose tokens are linked.
+    /// Adds a row's document. The postings of its tokens must already be in the tail.
     pub(super) fn put(&mut self, surrogate: u32, document: Box<[u8]>) {
         self.length += u64::from(Document::new(&document).length());
         self.documents.insert(surrogate);
@@ -170,15 +170,15 @@ impl Corpus {
             .then(|| part_of(&self.parts, surrogate))?
     }
 
-    /// Pins what [`Corpus::remove`] reads.
+    /// Pins the pages that [`Corpus::remove`] reads for this row.
     pub(super) fn pin(&self, surrogate: u32) {
         if let Some(Body::Run(run)) = self.part_of(surrogate).map(|at| &self.parts[at].body) {
             run.table(Kind::Documents).pin(&surrogate.to_be_bytes());
         }
     }
 
-    /// Takes a row out if it is there. Returns its document if that was in the tail; the caller must unlink its
-    /// tokens.
+    /// Removes a row if it is in the index. If its document was in the tail, returns the document, and the caller must
+    /// unlink its tokens.
     pub(super) fn remove(&mut self, surrogate: u32) -> Step<Option<Box<[u8]>>> {
         if self.nulls.remove(surrogate) {
             self.sets_id = None;
@@ -197,7 +197,7 @@ impl Corpus {
         Ok(self.tail().take(surrogate))
     }
 
-    /// Begins another tail, unless this one is empty. No change is half done, or it is begun again.
+    /// Seals the tail and starts a new one, unless the tail is empty. A half-applied change must be restarted afterwards.
     pub(super) fn seal(&mut self) {
         if !self.tail().is_empty() {
             self.parts.push(new_tail(&self.pages));
@@ -205,7 +205,7 @@ impl Corpus {
         }
     }
 
-    /// Tails that wait to become runs.
+    /// The number of sealed tails that are not converted to runs yet.
     pub(super) fn sealed_tails(&self) -> usize {
         self.sealed().iter().filter(|part| !part.is_run()).count()
     }
@@ -223,7 +223,7 @@ impl Corpus {
         Ok(())
     }
 
-    /// Does all maintenance.
+    /// Does all pending maintenance, in steps: converts sealed tails to runs, and merges runs.
     pub(super) fn work(&mut self, budget: &Budget) -> Step<()> {
         self.flush(budget)?;
         loop {
@@ -292,7 +292,8 @@ impl Corpus {
         self.sets_id = None;
     }
 
-    /// For a snapshot: set 0 has the rows without a document, set i the live rows of sealed part i.
+    /// Returns the snapshot part with the index's row sets. Set 0 has the rows without a document, and set i has the live
+    /// rows of sealed part i.
     pub(super) fn saved_sets(&mut self) -> SnapshotPart {
         let id = *self.sets_id.get_or_insert_with(|| self.pages.part_id());
         let live: Vec<_> = self
@@ -304,7 +305,8 @@ impl Corpus {
         sets_part(id, (0..).zip(sets))
     }
 
-    /// Begins with the sets of a snapshot, whose live documents have so many tokens.
+    /// Resets the corpus to begin loading a snapshot. `nulls` are the rows without a document, and `length` is the number
+    /// of tokens in all live documents.
     pub(super) fn restore(&mut self, sets_id: u64, nulls: RowSet, length: u64) {
         // The tail needs an id that no part of the snapshot has.
         *self = Corpus {
@@ -315,13 +317,14 @@ impl Corpus {
         };
     }
 
-    /// Adds a part of a snapshot.
+    /// Adds a sealed part that was loaded from a snapshot.
     pub(super) fn restore_part(&mut self, part: Rc<Part>) {
         self.documents.union(&part.live.borrow());
         self.parts.insert(self.sealed().len(), part);
     }
 
-    /// Nobody reads any part any more, or will.
+    /// Retires all parts so that they can be freed, and abandons running merges. Call it only when the index will never be
+    /// read again.
     pub(super) fn retire_all(&mut self) {
         (self.merge, self.flush) = (None, None);
         self.retired.append(&mut self.parts);
@@ -351,7 +354,7 @@ impl Corpus {
         self.retired.len()
     }
 
-    /// Memory beside the pages, bytes, roughly.
+    /// The approximate bytes of memory that the corpus uses outside its pages.
     pub(super) fn bytes(&self) -> usize {
         let parts = self
             .parts

@@ -39,7 +39,7 @@ fn word(bytes: &[u8], at: usize) -> u32 {
 }
 
 impl<'a> Document<'a> {
-    /// Reads what [`Encoder`] wrote; panics for other bytes.
+    /// Wraps bytes that [`Encoder`] wrote. Panics for other bytes.
     pub(super) fn new(bytes: &'a [u8]) -> Document<'a> {
         let (count, length) = (word(bytes, 0), word(bytes, 4));
         let n = (count & !WIDE) as usize;
@@ -62,8 +62,8 @@ impl<'a> Document<'a> {
         }
     }
 
-    /// Reads bytes that may be anything: none if [`Encoder`] would not have written them for a
-    /// dictionary of so many tokens.
+    /// Validates untrusted bytes as a document. Returns `None` if [`Encoder`] could not have written them for a dictionary
+    /// of `tokens` tokens.
     pub(super) fn check(bytes: &'a [u8], tokens: u32) -> Option<Document<'a>> {
         let (count, _) = bytes.split_at_checked(HEADER)?;
         let count = word(count, 0);
@@ -89,12 +89,12 @@ impl<'a> Document<'a> {
         is_whole.then_some(document)
     }
 
-    /// Tokens, repeats counted.
+    /// The number of tokens in the document, including repeats.
     pub(super) fn length(&self) -> u32 {
         self.length
     }
 
-    /// Distinct tokens.
+    /// The number of distinct tokens in the document.
     pub(super) fn tokens(&self) -> usize {
         self.ids.len()
     }
@@ -103,7 +103,7 @@ impl<'a> Document<'a> {
         u32::from_le_bytes(self.ids[at])
     }
 
-    /// Where the first token with an id of at least `id` stands.
+    /// Returns the index of the document's first token whose id is at least `id`.
     pub(super) fn lower_bound(&self, id: u32) -> usize {
         self.ids
             .partition_point(|bytes| u32::from_le_bytes(*bytes) < id)
@@ -127,12 +127,12 @@ impl<'a> Document<'a> {
         &self.positions[start..self.end(at)]
     }
 
-    /// How often a token stands in the document.
+    /// The number of times that the token at index `at` occurs in the document.
     pub(super) fn frequency(&self, at: usize) -> u32 {
         frequency(self.position_bytes(at))
     }
 
-    /// The frequency with the boosts of the columns.
+    /// The frequency of the token at index `at`, with each occurrence weighted by the boost of its column.
     pub(super) fn weighted_frequency(&self, at: usize, analyzer: &Analyzer) -> u32 {
         if !analyzer.has_boosts() {
             return self.frequency(at);
@@ -197,7 +197,7 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    /// With room for so many positions.
+    /// Creates an encoder with room for `positions` token positions.
     pub(super) fn with_capacity(positions: usize) -> Encoder {
         Encoder {
             ids: Vec::with_capacity(positions),
@@ -207,8 +207,8 @@ impl Encoder {
         }
     }
 
-    /// Adds a position of a token; true when it is the token's first. Tokens come in ascending
-    /// ids, the positions of each ascending.
+    /// Adds one position of a token. Returns true if it is the token's first position. Token ids must ascend, and so must
+    /// the positions of each token.
     pub(super) fn push(&mut self, id: u32, position: u32) -> bool {
         let first = self.ids.last() != Some(&id);
         if first {
@@ -231,7 +231,7 @@ impl Encoder {
         first
     }
 
-    /// Adds a whole token as another document has it.
+    /// Adds a token with all its positions, which are already encoded, as copied from another document.
     pub(super) fn push_encoded(&mut self, id: u32, positions: &[u8]) {
         debug_assert!(self.ids.last().is_none_or(|last| *last < id));
         self.ids.push(id);

@@ -67,7 +67,8 @@ fn posting_hash(stem: u32, posting: Posting) -> u64 {
     xxh3_64_with_seed(numbers.as_flattened(), u64::from(posting.row))
 }
 
-/// The hash of all entries of a row with these columns, empty ones for NULL; none when all are.
+/// Returns the hash of all index entries that a row with these column texts must have. A NULL column is an empty text, and
+/// `columns` is `None` if all columns are NULL.
 pub(super) fn row_hash(surrogate: u32, columns: Option<&[&str]>, analyzer: &Analyzer) -> u64 {
     let Some(columns) = columns else {
         return xxh3_64_with_seed(NULL, u64::from(surrogate));
@@ -118,7 +119,7 @@ pub(super) fn row_hash(surrogate: u32, columns: Option<&[&str]>, analyzer: &Anal
         .fold(length_hash(surrogate, length), |sum, hash| sum ^ hash)
 }
 
-/// Where a walk over the entries stands.
+/// The position of the hash scan that `CHECK COLLECTION` runs over the entries of a full-text index.
 #[derive(Default)]
 pub struct TextHashScan {
     /// The last row whose columns are all NULL that was hashed.

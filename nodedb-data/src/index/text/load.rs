@@ -23,7 +23,7 @@ const TOKEN_UNITS: u32 = 20;
 const LINKS: usize = 512;
 const LINKS_PER_UNIT: usize = 2;
 
-/// An index on its way back.
+/// The state of a full-text index while it is loaded from a snapshot.
 #[derive(Default)]
 pub(super) struct Loader {
     /// The number of the part with changes that wait.

@@ -44,18 +44,18 @@ type Bits = [u64; WINDOW_ROWS / 64];
 
 /// The best rows so far.
 pub(super) struct Best {
-    /// Of the negated scores.
+    /// The best rows so far. Their scores are negated, because `Top` keeps the smallest.
     pub(super) top: Top,
     /// A row with a lower bound cannot be among them.
     threshold: f64,
     /// Whether a row with the score 0 is kept. Otherwise the caller adds all of these together.
     keeps_zero: bool,
-    /// Rows that got their exact score.
+    /// The number of rows whose exact score was computed.
     pub(super) scored: u64,
 }
 
 impl Best {
-    /// Rows below `floor` are not wanted.
+    /// Creates a collector for the best `k` rows. Rows that score below `floor` are left out.
     pub(super) fn new(k: usize, floor: Option<f64>, keeps_zero: bool) -> Best {
         let floor = floor.filter(|floor| *floor > 0.0);
         Best {
@@ -77,13 +77,13 @@ impl Best {
     }
 }
 
-/// What is ranked.
+/// The inputs of a MaxScore ranking: the terms, their weights and the allowed rows.
 pub(super) struct Request<'a> {
     /// The [prefixes](postings::key_prefix) of the scored terms.
     pub(super) keys: &'a [Vec<u8>],
     pub(super) weights: &'a Weights,
     pub(super) allowed: &'a RowSet,
-    /// A row must have all terms.
+    /// Whether a row must contain all terms to be ranked.
     pub(super) needs_all: bool,
 }
 
@@ -159,7 +159,7 @@ impl MaxScore {
         }
     }
 
-    /// Offers all rows that may be among the best.
+    /// Continues the ranking until every row that may be in the top k has been offered to `best`.
     pub(super) fn advance(
         &mut self,
         request: &Request<'_>,

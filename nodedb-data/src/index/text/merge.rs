@@ -71,7 +71,7 @@ impl Merge {
         }
     }
 
-    /// Goes on until the run is complete.
+    /// Continues the merge until the new run is complete.
     pub(super) fn advance(&mut self, budget: &Budget) -> Step<()> {
         while let Some(kind) = self.kind {
             for input in self.inputs.iter_mut().filter(|input| input.is_taken) {
@@ -186,7 +186,7 @@ impl Merge {
         Ok(2 * postings::units(read))
     }
 
-    /// The inputs, and the part that takes their place.
+    /// Ends the merge. Returns the input parts and the merged part that replaces them.
     pub(super) fn finish(self, id: u64) -> (Vec<Rc<Part>>, Rc<Part>) {
         let inputs: Vec<_> = self.inputs.into_iter().map(|input| input.part).collect();
         let mut live = RowSet::new();
@@ -196,7 +196,7 @@ impl Merge {
         (inputs, Part::new(id, Body::Run(Box::new(self.run)), live))
     }
 
-    /// Memory beside the pages, bytes.
+    /// The bytes of memory that the merge uses outside its pages.
     pub(super) fn bytes(&self) -> usize {
         self.run.bytes()
             + self

@@ -26,10 +26,10 @@ const FIND_UNITS: u32 = 3;
 const POSTING_BYTES: usize = 5;
 
 pub(super) struct Part {
-    /// Its id in snapshots.
+    /// The id of this part in index snapshots.
     pub(super) id: u64,
     pub(super) body: Body,
-    /// Rows whose document is here.
+    /// The rows whose current document is in this part.
     pub(super) live: RefCell<RowSet>,
 }
 
@@ -58,7 +58,7 @@ impl Part {
         matches!(self.body, Body::Run(_))
     }
 
-    /// Ids of tokens are below this.
+    /// An exclusive upper bound of the token ids in this part.
     pub(super) fn ids(&self) -> u32 {
         match &self.body {
             Body::Tail(tail) => tail.borrow().ids(),
@@ -66,7 +66,7 @@ impl Part {
         }
     }
 
-    /// Documents, dead ones too.
+    /// The number of documents in this part, including dead documents.
     pub(super) fn documents(&self) -> u64 {
         match &self.body {
             Body::Tail(tail) => tail.borrow().documents.len() as u64,
@@ -80,7 +80,7 @@ impl Part {
         !self.is_run() || self.documents() != self.live.borrow().len()
     }
 
-    /// The first record of a stem's postings, or the one behind `after`. `prefix` is the stem's
+    /// Returns the first postings record of a stem, or the record that follows `after`. `prefix` is the stem's
     /// [`postings::key_prefix`].
     pub(super) fn postings(&self, prefix: &[u8], after: Option<&Record>) -> Step<Option<Record>> {
         match &self.body {
@@ -92,7 +92,7 @@ impl Part {
         }
     }
 
-    /// The units that [`Part::postings`] took.
+    /// The cost in work units of a call of [`Part::postings`] that returned `found`.
     pub(super) fn postings_units(&self, found: Option<&Record>) -> u32 {
         match found.filter(|_| !self.is_run()) {
             Some(made) => FIND_UNITS + postings::units(made.value().len() / POSTING_BYTES),
@@ -100,7 +100,7 @@ impl Part {
         }
     }
 
-    /// The first token that is not below a text. Its id is the record's number.
+    /// Returns the record of the first token that sorts at or after `text`. The record's number is the token's id.
     pub(super) fn token_from(&self, text: &str) -> Step<Option<Record>> {
         match &self.body {
             Body::Run(run) => {
@@ -131,7 +131,7 @@ impl Part {
         Ok(ids)
     }
 
-    /// Adds the live rows of a token. Returns the units that it took.
+    /// Adds the live rows that contain a token to `to`. Returns the cost in work units.
     pub(super) fn add_rows(&self, id: u32, to: &mut RowSet) -> Step<u32> {
         let live = self.live.borrow();
         match &self.body {
@@ -144,7 +144,7 @@ impl Part {
         }
     }
 
-    /// The rows of a token, dead ones too.
+    /// Counts the rows that contain a token, including dead rows.
     pub(super) fn count_rows(&self, id: u32) -> Step<u64> {
         match &self.body {
             Body::Tail(tail) => Ok(tail.borrow().rows(id).len()),
@@ -152,7 +152,8 @@ impl Part {
         }
     }
 
-    /// Shows the document of a live row. `last` keeps the record of a run, whose page mostly has the next one too.
+    /// Calls `see` with the document of a live row. `last` caches the last record read from a run, because the next
+    /// document is usually on the same page.
     pub(super) fn document<T>(
         &self,
         row: u32,
@@ -173,7 +174,8 @@ impl Part {
         Ok(seen.ok_or_else(|| malformed("a live row has no document"))?)
     }
 
-    /// The record behind another, or the first. A tail makes those that its run would have, but with its own ids.
+    /// Returns the record that follows `record` in one of the part's tables, or the first record. A tail builds the records
+    /// that its run would have, but with its own token ids.
     pub(super) fn after(&self, kind: Kind, record: Option<&Record>) -> Step<Option<Record>> {
         match &self.body {
             Body::Run(run) => run.table(kind).after(record),
@@ -185,7 +187,7 @@ impl Part {
         }
     }
 
-    /// Memory beside the pages, bytes.
+    /// The bytes of memory that the part uses outside its pages.
     pub(super) fn bytes(&self) -> usize {
         let body = match &self.body {
             Body::Tail(tail) => tail.borrow().bytes(),

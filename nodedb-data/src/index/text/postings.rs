@@ -22,7 +22,7 @@ use crate::row_set::RowSet;
 
 const WINDOW_BITS: u32 = 14;
 pub(super) const WINDOW_ROWS: usize = 1 << WINDOW_BITS;
-/// Postings of a block. A word has a bit for each.
+/// The number of postings in a block. A 64-bit word has one bit for each.
 pub(super) const BLOCK: usize = 64;
 const WIDE: u32 = 1 << 31;
 /// Postings that are copied, counted or encoded for a unit.
@@ -31,12 +31,12 @@ const POSTINGS_PER_UNIT: usize = 8;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Posting {
     pub(super) row: u32,
-    /// Weighted by the boosts of the columns.
+    /// The term's frequency in the document, weighted by the boosts of the columns.
     pub(super) frequency: u32,
     pub(super) length: u32,
 }
 
-/// Units for going through so many postings.
+/// The cost of scanning this number of postings, in work units.
 pub(super) fn units(postings: usize) -> u32 {
     1 + (postings / POSTINGS_PER_UNIT) as u32
 }
@@ -46,19 +46,19 @@ pub(super) fn window_of(row: u32) -> u32 {
     row >> WINDOW_BITS << WINDOW_BITS
 }
 
-/// What the keys of a stem's records begin with. No stem has a zero byte.
+/// Returns the common key prefix of a stem's postings records. It ends with a zero byte, which no stem contains.
 pub(super) fn key_prefix(stem: &str) -> Vec<u8> {
     let mut key = stems::key(stem);
     key.push(0);
     key
 }
 
-/// The key of the record for the window that begins with a row.
+/// Returns the key of a stem's postings record for the window that begins at row `first`.
 pub(super) fn key(prefix: &[u8], first: u32) -> Vec<u8> {
     [prefix, &(first >> WINDOW_BITS).to_be_bytes()].concat()
 }
 
-/// The key of the stem in the table of stems, and the first row of the window.
+/// Splits the key of a postings record into the stem's key in the table of stems and the first row of the window.
 pub(super) fn split_key(key: &[u8]) -> (&[u8], u32) {
     match key.split_last_chunk() {
         Some(([stem @ .., _], window)) => (stem, u32::from_be_bytes(*window) << WINDOW_BITS),
@@ -77,7 +77,8 @@ pub(super) fn combine(postings: &mut Vec<Posting>) {
     });
 }
 
-/// Appends the value of a record, which is empty without postings. They are of one window, and ascend.
+/// Encodes postings as the value of a record and appends it to `out`. They must lie in one window and ascend by row. An
+/// empty list appends nothing.
 pub(super) fn encode(postings: &[Posting], out: &mut Vec<u8>) {
     if postings.is_empty() {
         return;
@@ -113,7 +114,7 @@ pub(super) fn encode(postings: &[Posting], out: &mut Vec<u8>) {
     }
 }
 
-/// The value of a record.
+/// The postings of one stem in one window, read in place from the value of a record.
 #[derive(Clone, Copy, Default)]
 pub(super) struct List<'a> {
     blocks: &'a [[u8; 8]],
@@ -135,7 +136,7 @@ fn read_wide(bytes: [u8; 8]) -> (u32, u32) {
 }
 
 impl<'a> List<'a> {
-    /// Fails with XX001 if the value's length is wrong.
+    /// Wraps the value of a postings record. Fails with XX001 if the value's length is wrong.
     pub(super) fn new(value: &'a [u8]) -> Result<List<'a>> {
         let Some((head, rest)) = value.split_first_chunk() else {
             return Ok(List::default());
@@ -174,7 +175,7 @@ impl<'a> List<'a> {
         u16::from_le_bytes([low, high])
     }
 
-    /// A block's largest frequency and its least length per occurrence, or values beyond them.
+    /// Returns an upper bound of the frequencies in a block, and a lower bound of the document length per occurrence.
     #[inline]
     pub(super) fn extremes(&self, block: usize) -> (f64, f64) {
         let [_, _, low, high, ratio @ ..] = self.blocks[block];
@@ -190,7 +191,7 @@ impl<'a> List<'a> {
         u16::from_le_bytes(self.offsets[at]) % WINDOW_ROWS as u16
     }
 
-    /// Frequency and length of a posting.
+    /// Returns the term frequency and the document length of the posting at position `at`.
     #[inline]
     pub(super) fn get(&self, at: usize) -> (u32, u32) {
         match self.narrow.get(at) {
@@ -207,7 +208,7 @@ impl<'a> List<'a> {
         Some(block * BLOCK + at.ok()?)
     }
 
-    /// A bit for each posting of a block whose frequency and length pass a test.
+    /// Returns a bitmask of the postings in a block whose frequency and document length pass `test`.
     #[inline]
     pub(super) fn select(&self, block: usize, test: impl Fn(u32, u32) -> bool) -> u64 {
         let range = block * BLOCK..self.len().min((block + 1) * BLOCK);

@@ -17,11 +17,12 @@ pub(super) struct Prepared {
     pub(super) written: Arc<Query>,
     pub(super) compiled: Compiled,
     pub(super) analyzer: Rc<Analyzer>,
-    /// The [prefixes](postings::key_prefix) of the scored terms, if postings have the frequencies of them all.
+    /// The [key prefixes](postings::key_prefix) of the scored terms. `None` unless the postings have the frequencies of all
+    /// these terms.
     pub(super) keys: Option<Vec<Vec<u8>>>,
 }
 
-/// Which of the scored terms a matching row has.
+/// Whether a matching row must contain any or all of the scored terms.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Required {
     Any,
@@ -43,7 +44,8 @@ impl Prepared {
         })
     }
 
-    /// None unless the query is only an OR or only an AND of terms that are ranked from postings.
+    /// Returns whether a matching row needs any or all of the scored terms. Returns `None` unless the query is a plain OR
+    /// or a plain AND of terms that are ranked from postings.
     pub(super) fn required(&self) -> Option<Required> {
         fn is_only(required: Required, node: &Node) -> bool {
             match (node, required) {

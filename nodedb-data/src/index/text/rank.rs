@@ -30,7 +30,7 @@ const TERM_UNITS: u32 = 1;
 pub struct TextRanking {
     query: Rc<Prepared>,
     weights: Option<Weights>,
-    /// Rows with a lower score are not wanted.
+    /// The minimum score. Rows with a lower score need not be returned.
     pub(super) floor: Option<f64>,
     /// Set if only the rows that match the query are wanted.
     required: Option<Required>,
@@ -73,7 +73,8 @@ impl TextRanking {
         })
     }
 
-    /// Leaves out the rows that do not match `condition`, if that takes no set. Returns whether it does.
+    /// Tries to make the ranking itself leave out the rows that do not match `condition`, without building a row set.
+    /// Returns whether it does.
     pub(super) fn restrict(&mut self, condition: &Prepared) -> bool {
         let is_same = self.query.written == condition.written;
         let required = self.query.required().filter(|_| is_same);
@@ -86,7 +87,7 @@ impl TextRanking {
         weights.ok_or_else(|| Failure::internal("a text ranking without statistics"))
     }
 
-    /// The score of a row from its columns, empty ones for NULL.
+    /// Computes the score of a row from the texts of its columns. A NULL column is an empty text.
     pub(super) fn score(&self, columns: &[&str]) -> Result<f64> {
         let (query, analyzer) = (&self.query.compiled, &*self.query.analyzer);
         let found = query.occurrences(columns, analyzer);
@@ -107,7 +108,8 @@ impl TextRanking {
         }
     }
 
-    /// This shard's documents, tokens, and documents by scored term. `of`: the rows that count, if not all.
+    /// Counts this shard's documents, its tokens, and the documents that contain each scored term. If `of` is given, only
+    /// its rows are counted.
     pub(super) fn statistics(
         &mut self,
         corpus: &Corpus,

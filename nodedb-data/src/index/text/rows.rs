@@ -10,7 +10,7 @@ const MANY_MIN: usize = 4;
 #[derive(Clone, Debug)]
 pub(super) enum Rows {
     One(Posting),
-    /// By ascending row. A tail has few enough documents to insert in the middle.
+    /// A list of postings, sorted by row. A tail has few documents, so inserting in the middle is cheap.
     Many(Vec<Posting>),
 }
 
@@ -36,7 +36,7 @@ impl Rows {
         }
     }
 
-    /// The postings of the rows at or above this one.
+    /// Returns the postings of the rows at or above `row`.
     pub(super) fn starting_at(&self, row: u32) -> &[Posting] {
         let all = self.all();
         &all[all.partition_point(|posting| posting.row < row)..]
@@ -83,7 +83,7 @@ impl Rows {
         })
     }
 
-    /// Adds the rows that are among `live`. Returns the units that it took.
+    /// Adds the token's rows that are in `live` to `to`. Returns the cost in work units.
     pub(super) fn add_live(&self, live: &RowSet, to: &mut RowSet) -> u32 {
         if self.all().len() <= 2 * MANY_MIN {
             for posting in self.all().iter().filter(|one| live.contains(one.row)) {
@@ -100,7 +100,7 @@ impl Rows {
         postings::units(self.all().len() / 4)
     }
 
-    /// Appends the rows as a run's table of tokens has them.
+    /// Appends the rows to `out`, in the format of a run's table of tokens.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         for (block, ids) in self.blocks() {
             write_block(block, &ids, out);

@@ -18,7 +18,7 @@ use crate::row_set::RowSet;
 /// Up to so many rows of a block are taken one by one.
 const FEW: usize = 8;
 
-/// One of the tables.
+/// Identifies one of the four tables of a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Tokens,
@@ -42,8 +42,8 @@ impl Run {
         &mut self.0[kind as usize]
     }
 
-    /// Appends what a snapshot says of one of the pages of all tables: the table (1 byte) and the
-    /// page. False behind the last.
+    /// Appends the snapshot entry of page `at`, counted across all tables of the run: the table number (1 byte) and the
+    /// page's description. Returns false if `at` is past the last page.
     pub(super) fn write_page(&self, mut at: usize, out: &mut Vec<u8>) -> bool {
         for (kind, table) in (0..).zip(&self.0) {
             if at < table.pages() {
@@ -63,23 +63,23 @@ impl Run {
             .read_page(reader)
     }
 
-    /// Memory beside the pages, bytes.
+    /// The bytes of memory that the run uses outside its pages.
     pub(super) fn bytes(&self) -> usize {
         self.0.iter().map(Table::bytes).sum()
     }
 }
 
-/// The ids in the record of a stem.
+/// Decodes the token ids in the value of a stem's record.
 pub(super) fn ids_of(value: &[u8]) -> impl Iterator<Item = u32> {
     value.as_chunks().0.iter().map(|id| u32::from_le_bytes(*id))
 }
 
-/// The row of the record of a document.
+/// Decodes the row id in the key of a document's record.
 pub(super) fn row_of(key: &[u8]) -> u32 {
     key.first_chunk().map_or(0, |row| u32::from_be_bytes(*row))
 }
 
-/// Adds those rows in the record of a token that are among `live`.
+/// Decodes the rows in the value of a token's record, and adds those that are in `live` to `to`.
 pub(super) fn add_rows(value: &[u8], live: &RowSet, to: &mut RowSet) -> Result<()> {
     let mut reader = Reader::new(value);
     while !reader.is_at_end() {
@@ -102,7 +102,7 @@ pub(super) fn add_rows(value: &[u8], live: &RowSet, to: &mut RowSet) -> Result<(
     Ok(())
 }
 
-/// The rows in the record of a token, dead ones too.
+/// Counts the rows in the value of a token's record, including dead rows.
 pub(super) fn count_rows(value: &[u8]) -> Result<u64> {
     let (mut reader, mut rows) = (Reader::new(value), 0);
     while !reader.is_at_end() {
@@ -113,7 +113,7 @@ pub(super) fn count_rows(value: &[u8]) -> Result<u64> {
     Ok(rows)
 }
 
-/// Units for going through the record of a token.
+/// The cost of scanning the value of a token's record, in work units.
 pub(super) fn rows_units(value: &[u8]) -> u32 {
     1 + (value.len() / 128) as u32
 }

@@ -13,8 +13,8 @@ use super::tail::Tail;
 use crate::index::pages::Pages;
 use crate::index::snapshot::{IndexSnapshot, SnapshotPart};
 
-/// Runs hold tokens and stems, so a change of an analyzer, a stemmer or a list of stop words needs another
-/// version.
+/// The format version of full-text index snapshots. Runs store tokens and stems, so a change to an analyzer, a stemmer or a
+/// list of stop words needs a new version.
 pub(super) const VERSION: u16 = 4;
 
 pub(super) const SEALED: u8 = 0;

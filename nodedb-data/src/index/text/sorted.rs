@@ -7,27 +7,27 @@
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 
-/// A text of a sorted map.
+/// A text key of a sorted map. It keeps its first bytes inline, for fast comparisons.
 #[derive(Clone, Debug)]
 pub(super) struct Sorted<T> {
     head: u64,
     text: T,
 }
 
-/// A borrowed text with its first bytes.
+/// A borrowed text with a copy of its first bytes, used for look-ups in a sorted map.
 #[derive(Clone, Copy)]
 pub(super) struct Head<'a> {
     head: u64,
     text: &'a str,
 }
 
-/// What both are ordered by: the order of the texts.
+/// The common key of [`Sorted`] and [`Head`], which orders both by their texts.
 pub(super) trait SortKey {
     fn place(&self) -> Head<'_>;
 }
 
-/// The first eight bytes as a number; zeros stand behind a shorter text. Different numbers are in
-/// the order of their texts.
+/// Returns the first eight bytes of a text as a big-endian number, padded with zeros. If two such numbers differ, they
+/// compare as their texts do.
 pub(super) fn head(text: impl AsRef<[u8]>) -> u64 {
     let text = text.as_ref();
     if let Some(bytes) = text.first_chunk() {

@@ -14,13 +14,13 @@ use crate::index::step::{Step, pay};
 use crate::pace::{BLOCK_OPERATION, Budget};
 use crate::row_set::RowSet;
 
-/// Units for finding a document.
+/// The cost of finding one document, in work units.
 pub(super) const ROW_UNITS: u32 = 3;
 
-/// A count in progress.
+/// The progress of counting a shard's BM25 statistics, kept between turns.
 #[derive(Default)]
 pub(super) struct Counting {
-    /// Of the terms that are done.
+    /// The document frequency of each term that has been counted so far.
     pub(super) frequencies: Vec<u64>,
     /// Of the present term, up to this block of rows or this record of a part.
     frequency: u64,
@@ -28,7 +28,7 @@ pub(super) struct Counting {
     parts: Option<Vec<Rc<Part>>>,
     part: usize,
     record: Option<Record>,
-    /// Of all rows of the set up to this one.
+    /// The number of documents counted so far among the rows of the set.
     pub(super) documents: u64,
     pub(super) tokens: u64,
     row: Option<u32>,
@@ -69,7 +69,7 @@ impl Counting {
         Ok(())
     }
 
-    /// Counts the rows of the next term. `of`: the rows that count, if not all.
+    /// Counts the rows in `term` as the document frequency of the next term. If `of` is given, only its rows are counted.
     pub(super) fn add_term(
         &mut self,
         term: &RowSet,
@@ -97,7 +97,7 @@ impl Counting {
         Ok(())
     }
 
-    /// Counts the documents of the set and their tokens.
+    /// Counts the documents among the rows of `of`, and their tokens.
     pub(super) fn add_documents(
         &mut self,
         terms: &Terms,

@@ -8,17 +8,18 @@ use std::ops::Bound;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Ids by stem.
+/// A map from each stem to the ids of its tokens.
 #[derive(Default)]
 pub(super) struct Stems(BTreeMap<(u64, Box<str>), Vec<u32>>);
 
-/// The key of a stem in a run. Keys have the order that stems have here.
+/// Returns the key of a stem in a run: its hash, then its text. These keys sort in the same order as the stems in
+/// [`Stems`].
 pub(super) fn key(stem: &str) -> Vec<u8> {
     [&xxh3_64(stem.as_bytes()).to_be_bytes(), stem.as_bytes()].concat()
 }
 
 impl Stems {
-    /// The stem behind that of a [`key`], or the first, with its ids.
+    /// Returns the stem that follows the one with this [`key`], or the first stem, together with its token ids.
     pub(super) fn after(&self, key: Option<&[u8]>) -> Option<(&str, &[u32])> {
         let from = match key.and_then(<[u8]>::split_first_chunk) {
             Some((hash, stem)) => Bound::Excluded((
@@ -31,7 +32,7 @@ impl Stems {
         Some((stem, ids))
     }
 
-    /// The ids of a stem, in the order in which they were added.
+    /// Returns the token ids of a stem, in the order in which they were added.
     pub(super) fn get(&self, stem: &str) -> &[u32] {
         let hash = xxh3_64(stem.as_bytes());
         // The empty text is before all others.
@@ -41,7 +42,7 @@ impl Stems {
             .map_or(&[], |(_, ids)| ids)
     }
 
-    /// The ids of the stem of a [`key`].
+    /// Returns the token ids of the stem with this [`key`].
     pub(super) fn of_key(&self, key: &[u8]) -> &[u32] {
         let stem = key.get(size_of::<u64>()..).map(str::from_utf8);
         stem.and_then(Result::ok).map_or(&[], |stem| self.get(stem))

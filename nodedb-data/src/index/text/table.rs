@@ -129,7 +129,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// One of no table.
+    /// Creates a standalone record that belongs to no table.
     pub(super) fn new(number: u32, key: &[u8], value: &[u8]) -> Record {
         let mut page = TablePage::default();
         page.push(key, value);
@@ -140,7 +140,8 @@ impl Record {
         }
     }
 
-    /// Becomes the record with a key, if that is in the same page and not before this one.
+    /// Moves this record forward to the one with `key`, if that is in the same page and not before it. Returns whether it
+    /// was found.
     pub(super) fn advance_to(&mut self, key: &[u8]) -> bool {
         let (page, wanted) = (&self.page, head(key));
         let mut behind = self.at..page.heads.len();
@@ -190,7 +191,8 @@ impl Table {
         self.len
     }
 
-    /// Adds a record whose key is above all others. Pages with several have at most `page_bytes`.
+    /// Appends a record, whose key must be greater than all earlier keys. A page with several records has at most
+    /// `page_bytes` bytes.
     pub(super) fn push(&mut self, key: &[u8], mut value: &[u8], page_bytes: usize) {
         let used = 4 + self.open.bytes.len() + 4 * self.open.ends.len();
         if used + RECORD_BYTES + key.len() + value.len() > page_bytes {
@@ -216,7 +218,7 @@ impl Table {
         self.len += 1;
     }
 
-    /// Makes all records readable.
+    /// Closes the page that is being filled, which makes all appended records readable.
     pub(super) fn end_page(&mut self) {
         let mut page = std::mem::take(&mut self.open);
         if !page.ends.is_empty() {
@@ -235,7 +237,7 @@ impl Table {
             .count()..last + 1
     }
 
-    /// The number of the first record whose key is not below this one.
+    /// Returns the number of the first record whose key is at or after `key`.
     pub(super) fn rank(&self, key: &[u8]) -> Step<u32> {
         let Some(page) = self.page_of(key) else {
             return Ok(0);
@@ -244,7 +246,7 @@ impl Table {
         Ok(self.first_numbers[page] + at as u32)
     }
 
-    /// The record with a number.
+    /// Returns the record with this number, or `None` if there is none.
     pub(super) fn at(&self, number: u32) -> Step<Option<Record>> {
         if number >= self.len {
             return Ok(None);
@@ -271,7 +273,7 @@ impl Table {
         Ok(Record::new(number, page.get(0).0, &values.concat()))
     }
 
-    /// The record behind another, or the first.
+    /// Returns the record that follows `record`, or the first record if `record` is `None`.
     pub(super) fn after(&self, record: Option<&Record>) -> Step<Option<Record>> {
         match record {
             Some(Record { page, at, number }) if at + 1 < page.ends.len() => Ok(Some(Record {
@@ -298,8 +300,8 @@ impl Table {
             .transpose()
     }
 
-    /// The first record whose key begins with `prefix`, or the one behind `after` if its key does. No key
-    /// equals the prefix, and no such record fills several pages.
+    /// Returns the first record whose key begins with `prefix`, or the next such record after `after`. No key may equal the
+    /// prefix, and no such record may span several pages.
     pub(super) fn with_prefix(
         &self,
         prefix: &[u8],
@@ -325,7 +327,7 @@ impl Table {
         }
     }
 
-    /// Pins what [`Table::get`] reads.
+    /// Pins the pages that [`Table::get`] reads for this key.
     pub(super) fn pin(&self, key: &[u8]) {
         if let Some(last) = self.page_of(key) {
             self.pages_up_to(last).for_each(|page| self.pages.pin(page));
@@ -336,8 +338,8 @@ impl Table {
         self.first_numbers.len()
     }
 
-    /// Appends what a snapshot says of a page: its id (4 bytes), the records up to its end (4), the
-    /// length of its first key (2) and that key.
+    /// Appends the snapshot entry of a page: its id (4 bytes), the number of records up to its end (4), the length of its
+    /// first key (2) and that key.
     pub(super) fn write_page(&self, at: usize, out: &mut Vec<u8>) {
         let (key, _) = self.first_keys.get(at);
         out.extend(self.pages.ids()[at].0.to_le_bytes());
@@ -363,7 +365,7 @@ impl Table {
         Ok(())
     }
 
-    /// Memory beside the pages, bytes.
+    /// The bytes of memory that the table uses outside its pages.
     pub(super) fn bytes(&self) -> usize {
         self.first_keys.memory() + self.open.memory() + 8 * self.first_numbers.capacity()
     }

@@ -49,7 +49,7 @@ fn place<'a>(head: &'a Head<'_>) -> &'a dyn SortKey {
 }
 
 impl Tail {
-    /// The id of a token; true when the tail did not have it.
+    /// Returns the id of a token, and adds the token if it is new. The flag is true if it was added.
     pub(super) fn intern(&mut self, token: &str, analyzer: &Analyzer) -> (u32, bool) {
         if let Some(id) = self.lookup.get(token) {
             return (*id, false);
@@ -77,8 +77,8 @@ impl Tail {
         (id, true)
     }
 
-    /// Gives the next id to a token of a snapshot; an empty text stands for an id that was free.
-    /// False when the tail has the token.
+    /// Adds a token from a snapshot under the next id. An empty text stands for an id that was free. Returns false if the
+    /// tail already has the token.
     pub(super) fn restore_token(&mut self, token: &str, analyzer: &Analyzer) -> bool {
         if !token.is_empty() {
             return self.intern(token, analyzer).1;
@@ -87,12 +87,12 @@ impl Tail {
         true
     }
 
-    /// A row's document holds the token.
+    /// Adds a posting to the token `id`, which records that a row's document contains the token.
     pub(super) fn link(&mut self, id: u32, posting: Posting) {
         self.tokens[id as usize].rows.insert(posting);
     }
 
-    /// It does no longer. A token without rows is dropped; true when it was.
+    /// Removes a row's posting from the token `id`. If no rows are left, drops the token and returns true.
     pub(super) fn unlink(&mut self, id: u32, surrogate: u32, analyzer: &Analyzer) -> bool {
         let token = &mut self.tokens[id as usize];
         token.rows.remove(surrogate);
@@ -120,12 +120,12 @@ impl Tail {
         Some(document)
     }
 
-    /// Ids run below this.
+    /// An exclusive upper bound of the token ids in the tail.
     pub(super) fn ids(&self) -> u32 {
         self.tokens.len() as u32
     }
 
-    /// Distinct tokens held.
+    /// The number of distinct tokens in the tail.
     pub(super) fn tokens(&self) -> usize {
         self.sorted.len()
     }
@@ -138,7 +138,7 @@ impl Tail {
         &self.tokens[id as usize].rows
     }
 
-    /// The first token behind `from` in the order of the texts.
+    /// Returns the first token from the bound `from` on, in text order, together with its id.
     pub(super) fn next_token(&self, from: Bound<&str>) -> Option<(&str, u32)> {
         let from = from.map(Head::new);
         let from = from.as_ref().map(place);
@@ -174,8 +174,8 @@ impl Tail {
             + self.document_bytes * 3
     }
 
-    /// Drops some of what it holds, so that dropping it takes many turns. Gives what was dropped,
-    /// 0 when nothing is left.
+    /// Frees a part of the tail's contents, so that freeing a large tail is spread over many turns. Returns the number of
+    /// items freed, or 0 if nothing is left.
     pub(super) fn dismantle(&mut self, max: usize) -> usize {
         // The texts stay in the other maps, so this frees little.
         if self.lookup.drop_some() {

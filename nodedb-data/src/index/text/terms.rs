@@ -76,7 +76,7 @@ impl Terms {
         }
     }
 
-    /// Finds the tokens and the rows of all terms. The other methods need that.
+    /// Finds the tokens and the rows of all terms. It must finish before the other methods are called.
     pub(super) fn gather(&mut self, corpus: &Corpus, budget: &Budget) -> Step<()> {
         if self.parts.is_empty() {
             self.parts = corpus.parts().to_vec();
@@ -134,7 +134,7 @@ impl Terms {
         &self.rows[term]
     }
 
-    /// The rows of a term in a block, and what finding them cost.
+    /// Returns the rows in a block that contain a term, and the cost in work units.
     pub(super) fn block(&self, term: usize, block: u16) -> (BlockSet, u32) {
         (
             self.rows[term].block(block).cloned().unwrap_or_default(),
@@ -142,7 +142,8 @@ impl Terms {
         )
     }
 
-    /// Shows the document of a row, if it has one, and the position of its part.
+    /// Calls `see` with the position of the part that has a row's document, and with that document. Returns `None` if the
+    /// row has no document.
     pub(super) fn document<T>(
         &self,
         row: u32,
@@ -160,7 +161,7 @@ impl Terms {
             .map(Some)
     }
 
-    /// How often a term stands in a document of a part, with the boosts of the columns.
+    /// Returns how often a term occurs in a document of the given part, weighted by the boosts of the columns.
     pub(super) fn frequency(
         &self,
         term: usize,
@@ -175,7 +176,7 @@ impl Terms {
         frequency
     }
 
-    /// Where it stands, ascending.
+    /// Returns the positions of a term in a document of the given part, in ascending order.
     pub(super) fn positions(&self, term: usize, part: usize, document: &Document<'_>) -> Vec<u32> {
         let (mut positions, mut tokens) = (Vec::new(), 0);
         self.each(term, part, document, |at| {
@@ -244,8 +245,8 @@ const SAMPLE: usize = 16;
 /// A term whose pages are not in memory is taken to be in one of so many documents.
 const UNKNOWN_SHARE: u64 = 100;
 
-/// Rows that have the term, roughly: rows of several tokens are counted for each, and of a
-/// prefix only the first tokens are looked at. Of a fuzzy word only the stem is.
+/// Estimates the number of rows that contain a term. A row is counted once for each matching token. For a prefix only the
+/// first tokens are counted, and for a fuzzy word only its stem.
 pub(super) fn estimate_rows(term: &Term, corpus: &Corpus) -> u64 {
     let key = match term {
         Term::Stem(stem) => Some(postings::key_prefix(stem)),

@@ -27,22 +27,24 @@ use crate::index::step::Step;
 use crate::pace::{BLOCK_OPERATION, Budget};
 use crate::row_set::RowSet;
 
-/// Levels of a graph. The highest has one node in a million if `m` is 16.
+/// The number of levels in an HNSW graph. If `m` is 16, one node in a million reaches the highest level.
 pub(super) const LEVELS: usize = 6;
-/// Parts of a snapshot: the sets, and a directory for each level.
+/// The number of parts in a graph's snapshot: one for the row sets, and a page directory for each level.
 pub(super) const PARTS: usize = 1 + LEVELS;
 /// Bytes of a page of the lowest level. An insertion changes many, so they are small.
 const PAGE_BYTES: usize = 8 << 10;
 /// A level has at most one of so many nodes of the level below.
 const LEVEL_RATIO_MIN: usize = 8;
 
-/// The state of each row.
+/// The row sets that give each row's state in the HNSW graph: node, unlinked, stale or moved.
 #[derive(Default)]
 pub(super) struct Sets {
     pub nodes: RowSet,
-    /// Rows to be inserted. A node is among them during its insertion, or if it needs better links.
+    /// The rows that wait to be inserted into the graph. A node is also in this set during its insertion, or if it needs
+    /// better links.
     pub unlinked: RowSet,
-    /// No node is among them.
+    /// Former nodes whose vector was deleted or replaced, and which no sweep has removed yet. The set is disjoint from
+    /// `nodes`.
     pub stale: RowSet,
     /// Stale rows that have a new vector.
     pub moved: RowSet,
@@ -58,7 +60,7 @@ impl Sets {
         self.nodes.contains(row) || self.unlinked.contains(row) || self.moved.contains(row)
     }
 
-    /// Units of an operation on whole sets.
+    /// The cost of one operation on the whole sets, in work units.
     pub(super) fn units(&self) -> u32 {
         let blocks: usize = self.all().map(|set| set.blocks().count()).iter().sum();
         BLOCK_OPERATION * blocks as u32
@@ -71,9 +73,9 @@ impl Sets {
 
 pub(super) struct Graph {
     pub options: Options,
-    /// Where walks begin: a node of the highest level, unless it has become stale.
+    /// The entry point of searches: a node of the highest level, unless it has become stale.
     pub entry: u32,
-    /// Nodes added or removed since the start.
+    /// The number of nodes added or removed since startup.
     pub changes: u64,
     levels: [Records<1>; LEVELS],
     sets: Sets,
@@ -119,7 +121,7 @@ impl Graph {
         ((u64::MAX / hash).ilog(ratio) as usize).min(LEVELS - 1)
     }
 
-    /// Most links of a node on a level.
+    /// The maximum number of links of a node on this level.
     pub(super) fn links_max(&self, level: usize) -> usize {
         match level {
             0 => 2 * self.options.m,
@@ -161,7 +163,8 @@ impl Graph {
         Ok(())
     }
 
-    /// A commit has changed a row's vector. `is_linkable`: it now has one that belongs in the graph.
+    /// Records that a commit has changed a row's vector. `is_linkable` says whether the row now has a vector that belongs
+    /// in the graph.
     pub(super) fn note_change(&mut self, row: u32, is_linkable: bool) {
         let sets = &mut self.sets;
         let was_node = sets.nodes.remove(row);
@@ -193,14 +196,14 @@ impl Graph {
         sets.moved.union(&nodes);
     }
 
-    /// Gives [`PARTS`] parts.
+    /// Returns the [`PARTS`] parts of the graph's snapshot.
     pub(super) fn save(&mut self, pages: &Pages) -> impl Iterator<Item = SnapshotPart> {
         let id = *self.sets_id.get_or_insert_with(|| pages.part_id());
         let sets = sets_part(id, (0..).zip(self.sets.all()));
         std::iter::once(sets).chain(self.levels.iter_mut().map(Records::save))
     }
 
-    /// Loads the part that had this position among them.
+    /// Loads one part of the graph's snapshot. `at` is its position among the graph's parts.
     pub(super) fn load(
         &mut self,
         at: usize,

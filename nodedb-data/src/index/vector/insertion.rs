@@ -15,7 +15,7 @@ use super::walk::{Goal, Walk};
 use crate::index::step::{Step, pay};
 use crate::pace::Budget;
 
-/// Units of changing a list of links.
+/// The cost of changing one node's list of links, in work units.
 pub(super) const CHANGE_UNITS: u32 = 4;
 
 pub(super) struct Insertion {
@@ -37,7 +37,7 @@ enum Stage {
 }
 
 impl Insertion {
-    /// The graph has an entry or no nodes.
+    /// Starts the insertion of a row into the graph. The graph must have an entry point or no nodes at all.
     pub(super) fn new(graph: &Graph, row: u32, ruler: Ruler) -> Insertion {
         Insertion {
             row,

@@ -43,7 +43,8 @@ impl Default for Linker {
 }
 
 impl Linker {
-    /// A commit has changed a row's vector. An insertion of that row ends, and so does one that began at it.
+    /// Records that a commit has changed a row's vector. Cancels the running insertion if it inserts that row, or if that
+    /// row is the graph's entry point.
     pub(super) fn note_change(&mut self, graph: &Graph, row: u32) {
         if let Some(Job::Insertion(insertion)) = self.job.as_deref()
             && (row == insertion.row || row == graph.entry)
@@ -73,7 +74,7 @@ impl Linker {
             || self.should_sweep(graph, false)
     }
 
-    /// Ends the running job, or the next one. False if there is none.
+    /// Runs the current job, or else the next one, to completion. Returns false if there is no job.
     pub(super) fn run_job(
         &mut self,
         points: &Points,

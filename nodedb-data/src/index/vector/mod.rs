@@ -59,7 +59,7 @@ const PAGE_BYTES: usize = 32 << 10;
 /// Parts of a snapshot before those of the graph: the directories of the vectors and of the codes.
 const POINT_PARTS: usize = 2;
 
-/// One column of one collection on one shard.
+/// The vector index (`hnsw`) of one column of one table on one shard.
 pub struct Vectors {
     column: usize,
     elements: Elements,
@@ -78,7 +78,7 @@ enum Elements {
     Other,
 }
 
-/// Where a survey stands: the surrogate to go on with.
+/// The position of the hash scan that `CHECK COLLECTION` runs on a vector index: the next row id.
 pub struct VectorHashScan {
     next: Option<u32>,
 }

@@ -24,10 +24,10 @@ const PREPARED_PER_UNIT: usize = 24;
 /// The likely error that an estimate may have, as a share of the distance.
 const TOLERANCE: f64 = 0.025;
 
-/// A code: its page and its slot there.
+/// A reference to a row's quantized vector (its code): the page and the slot in that page.
 pub(super) type Code = (Rc<RecordPage<3>>, u16);
 
-/// The vector and the code of each row that has a vector.
+/// The vectors of an index and their quantized codes, by row.
 pub(super) struct Points {
     pub metric: Metric,
     pub dimensions: usize,
@@ -36,17 +36,18 @@ pub(super) struct Points {
 }
 
 impl Points {
-    /// Units of work of one distance or hash.
+    /// The cost of computing one distance or hashing one vector, in work units.
     pub(super) fn units(&self) -> u32 {
         1 + (self.dimensions * 4 / UNIT_BYTES) as u32
     }
 
-    /// Units of making a [`Ruler`].
+    /// The cost of creating a [`Ruler`], in work units.
     pub(super) fn ruler_units(&self) -> u32 {
         2 + (self.dimensions / PREPARED_PER_UNIT) as u32
     }
 
-    /// Whether a vector belongs in the graph. Without a direction it has no cosine distance to anything.
+    /// Whether a vector belongs in the graph. Under the cosine metric, a vector without a direction does not, because it
+    /// has no distance to any other.
     pub(super) fn is_linkable(&self, scale: &Scale) -> bool {
         self.metric != Metric::Cosine || scale.squared_norm().is_normal()
     }
@@ -77,14 +78,14 @@ impl Ruler {
         }
     }
 
-    /// From the vector of a row, if it has one.
+    /// Creates a ruler that measures distances from a row's vector. Returns `None` if the row has no vector.
     pub(super) fn of_row(points: &Points, row: u32) -> Step<Option<Ruler>> {
         let mut vector = vec![0.0; points.dimensions];
         let is_there = points.read(row, &mut vector)?;
         Ok(is_there.then(|| Ruler::new(Probe::new(points.metric, &vector))))
     }
 
-    /// The code of a row, if it has one and codes are of use.
+    /// Returns the quantized code of a row. Returns `None` if the row has none or this ruler does not use codes.
     #[inline]
     pub(super) fn code(&self, points: &Points, row: u32) -> Step<Option<Code>> {
         match self.codes {
@@ -101,7 +102,8 @@ impl Ruler {
         codes.estimate(page.field(COARSE, *slot), fine, &scale, TOLERANCE)
     }
 
-    /// The distance to a row with this [code](Ruler::code), if the row has a vector. Adds the units that it took.
+    /// Returns the distance to a row, given the row's [code](Ruler::code), or `None` if the row has no vector. Adds the
+    /// cost to `units`.
     #[inline]
     pub(super) fn measure(
         &self,
@@ -123,8 +125,8 @@ impl Ruler {
         Ok(found.map(|(page, slot)| Near::new(self.probe.distance(page.field(0, slot)), row)))
     }
 
-    /// Copies the vector of a row, precisely enough to compare it with others as near. False if it has none. Codes
-    /// are preferred because the vectors may not be in memory.
+    /// Copies a row's vector into `vector`, and returns false if it has none. It decodes the quantized code instead if that
+    /// is precise enough at this distance, because the full vector may not be in memory.
     pub(super) fn read(&self, points: &Points, row: u32, vector: &mut [f32]) -> Step<bool> {
         let code = self.code(points, row)?;
         let Some((page, slot)) = code.filter(|code| self.estimate(code, true).is_some()) else {

@@ -22,12 +22,12 @@ use crate::row_set::RowSet;
 /// Rows that a scan passes in the time in which a walk visits a node. A scan reads its codes in order.
 /// Measured with 384 dimensions.
 const ROWS_PER_VISIT: u64 = 10;
-/// The same where both read the vectors.
+/// The number of rows that a scan covers while a graph search visits one node, if both read full vectors instead of codes.
 const ROWS_PER_VISIT_WITHOUT_CODES: u64 = 2;
 /// With one stale node for so many others, the graph is not used until a sweep has repaired it.
 const NODES_PER_STALE_MIN: u64 = 4;
 
-/// A ranking under way.
+/// The state of a running nearest-neighbour search on one shard.
 pub struct VectorRanking {
     probe: Probe,
     search: Search,
@@ -65,7 +65,8 @@ impl VectorRanking {
         }
     }
 
-    /// Leaves out rows with larger scores. A walk ignores it, because its way to the query leads over such rows.
+    /// Lets the ranking leave out rows with a score above `score`. A graph search ignores this bound, because its path to
+    /// the query leads through such rows.
     pub(super) fn confine(&mut self, score: f64) {
         self.confined = Some(score);
     }

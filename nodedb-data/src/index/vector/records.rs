@@ -48,7 +48,7 @@ impl<const N: usize> RecordPage<N> {
         }
     }
 
-    /// The slot of a row, which is counted from the first that the page can hold.
+    /// Returns the slot of a row's record, if it has one. `row` is relative to the first row that the page can hold.
     #[inline]
     pub(super) fn slot(&self, row: u32) -> Option<u16> {
         if row < self.in_order {
@@ -150,7 +150,8 @@ pub(super) struct Records<const N: usize> {
 }
 
 impl<const N: usize> Records<N> {
-    /// With pages of at most `page_bytes`, or of one record.
+    /// Creates an empty store of records with these field lengths. A page has at most `page_bytes` bytes, or a single
+    /// record.
     pub(super) fn new(lengths: [usize; N], page_bytes: usize, pages: &Pages) -> Self {
         let rows = (page_bytes - 2 - 4 * N) / (2 + lengths.iter().sum::<usize>());
         Records {
@@ -161,17 +162,17 @@ impl<const N: usize> Records<N> {
         }
     }
 
-    /// Rows that a page can hold.
+    /// The number of rows that one page can hold.
     pub(super) fn page_rows(&self) -> u32 {
         self.page_rows
     }
 
-    /// The first row that the page of a row can hold.
+    /// Returns the first row id in the range of the page that holds `row`.
     pub(super) fn first_of(&self, row: u32) -> u32 {
         row - row % self.page_rows
     }
 
-    /// The first row from this one on for which there is a page.
+    /// Returns the first row at or after `from` for which a page exists.
     pub(super) fn next_covered(&self, from: u32) -> Option<u32> {
         let (first, _) = self.directory.ceiling(self.first_of(from))?;
         Some(first.max(from))
@@ -195,7 +196,7 @@ impl<const N: usize> Records<N> {
         Ok(page.zip(slot))
     }
 
-    /// Begins to read the next `count` pages of `rows`, from that of a row on.
+    /// Starts to read the next `count` pages that hold rows of `rows`, after the page of the row `from`.
     pub(super) fn read_ahead(&self, from: u32, rows: &RowSet, count: usize) {
         let next = |row: &u32| {
             rows.next_after(Some(self.first_of(*row).saturating_add(self.page_rows - 1)))
@@ -213,7 +214,7 @@ impl<const N: usize> Records<N> {
         }
     }
 
-    /// Sets the record of a row that is pinned.
+    /// Sets the record of a row. The row's page must be pinned.
     pub(super) fn set(&mut self, row: u32, record: [&[u8]; N]) -> Result<()> {
         assert_eq!(record.map(<[u8]>::len), self.lengths);
         let first = self.first_of(row);
@@ -227,7 +228,7 @@ impl<const N: usize> Records<N> {
         })
     }
 
-    /// Removes the record of a row that is pinned, if it has one.
+    /// Removes the record of a row, if it has one. The row's page must be pinned.
     pub(super) fn remove(&mut self, row: u32) -> Result<()> {
         let first = self.first_of(row);
         let Some(id) = self.directory.get(first) else {

@@ -45,7 +45,7 @@ const _: () = assert!(CHUNK.is_multiple_of(AHEAD));
 /// Bounds that are made close together, so that their bytes arrive together.
 const REFINED: usize = 8;
 
-/// A scan under way.
+/// The state of a running exact nearest-neighbour scan.
 pub(super) struct ExactScan {
     /// None where nothing can be said, or most rows are wanted, so that bounds would spare little.
     codes: Option<CodeProbe>,
@@ -113,7 +113,7 @@ impl ExactScan {
         }
     }
 
-    /// For the best `k` of all allowed rows.
+    /// Creates a scan that finds the best `k` of all allowed rows.
     pub(super) fn of_all(
         probe: &Probe,
         allowed: &RowSet,

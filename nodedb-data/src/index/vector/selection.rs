@@ -36,7 +36,8 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// Among these rows. Those that are not nodes are ignored.
+    /// Starts a selection of at most `links_max` links among the rows `unmeasured`. Rows that are not nodes of the graph
+    /// are ignored.
     pub(super) fn new(links_max: usize, unmeasured: Vec<u32>) -> Selection {
         Selection {
             links_max,
@@ -52,19 +53,21 @@ impl Selection {
         }
     }
 
-    /// With more candidates, which the same ruler has measured.
+    /// Adds candidates whose distances are already known. They must have been measured with the ruler that the selection
+    /// uses.
     pub(super) fn with_measured(mut self, measured: &[Near]) -> Selection {
         self.candidates.extend(measured);
         self
     }
 
-    /// With links that stay. They are not among the candidates.
+    /// Sets the links that the node keeps in any case. They must not be among the candidates.
     pub(super) fn with_fixed(mut self, fixed: Vec<u32>) -> Selection {
         self.fixed = fixed;
         self
     }
 
-    /// Gives the links. `ruler` measures from the node. When it is done, it can be called again for the same answer.
+    /// Runs the selection and returns the chosen links. `ruler` measures distances from the node. Once it has finished,
+    /// further calls return the same result.
     pub(super) fn run(
         &mut self,
         (points, graph): (&Points, &Graph),

@@ -61,7 +61,7 @@ impl Sweep {
         }
     }
 
-    /// The number of nodes that it removes.
+    /// The number of stale nodes that this sweep removes.
     pub(super) fn rows(&self) -> u64 {
         self.stale.len()
     }

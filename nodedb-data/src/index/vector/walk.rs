@@ -18,7 +18,7 @@ use crate::index::step::Step;
 /// Nodes whose codes are prefetched together and measured in one step.
 const BATCH: usize = 32;
 
-/// Which nodes a level's search looks for.
+/// The parameters that say which nodes the search of one graph level looks for.
 #[derive(Clone, Copy)]
 pub(super) struct Goal<F> {
     pub ef: usize,
@@ -27,7 +27,7 @@ pub(super) struct Goal<F> {
 
 pub(super) struct Walk {
     pub level: usize,
-    /// Nodes that were measured.
+    /// The number of nodes whose distance was measured.
     pub visits: u64,
     /// Nodes to be expanded, the nearest on top.
     open: BinaryHeap<Reverse<Near>>,
@@ -46,7 +46,7 @@ pub(super) struct Walk {
 }
 
 impl Walk {
-    /// Begins at the entry of a graph that has one.
+    /// Starts a search at the graph's entry point. The graph must have one.
     pub(super) fn new(graph: &Graph) -> Walk {
         let mut visited = Visited::new();
         visited.insert(graph.entry);
@@ -71,7 +71,7 @@ impl Walk {
         self.best.as_slice()
     }
 
-    /// Goes to the next level, once this one is done.
+    /// Moves the search down one level. Call it when the current level is done.
     pub(super) fn descend(&mut self) {
         self.level -= 1;
         self.open.clear();
@@ -79,7 +79,7 @@ impl Walk {
         self.seeds = self.above.len();
     }
 
-    /// Takes a step and gives its units; `None` when the level is done.
+    /// Takes one step of the search and returns its cost in work units. Returns `None` when the level is done.
     pub(super) fn step(
         &mut self,
         (points, graph): (&Points, &Graph),

@@ -49,7 +49,7 @@ struct PendingWrite {
 
 pub(super) struct Disk {
     pub(super) rng: Rng,
-    /// Counts restarts; a [`super::SimIo`] of an earlier run is dead.
+    /// The number of restarts so far. A [`super::SimIo`] from before the last restart no longer works.
     pub(super) run: u64,
     pub(super) halted: bool,
     pub(super) crash_at: Option<u64>,
@@ -97,7 +97,7 @@ impl Disk {
         }
     }
 
-    /// Runs one operation (of a synced write, its write). None when power was lost.
+    /// Executes one operation. For a synced write, it executes only the write. Returns `None` if power was lost.
     pub(super) fn execute(
         &mut self,
         op: &mut IoOp,

@@ -32,14 +32,14 @@ use disk::{Disk, Opened};
 pub use disk::SECTOR;
 pub use rng::Rng;
 
-/// What a crash leaves of the writes and names that were not synced.
+/// Selects which unsynced writes and directory changes survive a simulated crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TearVariant {
-    /// Nothing.
+    /// No unsynced change survives.
     LoseUnsynced,
-    /// A random subset of sectors and of changes to names: torn and reordered.
+    /// A random subset of the unsynced sectors and directory changes survives, so writes are torn and reordered.
     Subset,
-    /// Everything, but the last write stops at a random sector.
+    /// All unsynced changes survive, but the last write stops at a random sector.
     TearLast,
 }
 
@@ -54,12 +54,11 @@ impl TearVariant {
 /// A fault that hits one numbered operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
-    /// The operation fails with EIO. For a sync that means: and so does every later one of the
-    /// file, until the restart.
+    /// The operation fails with EIO. If it is a sync, every later sync of that file also fails until the restart.
     Eio,
-    /// The operation reports a full disk. For a write: after half of it was written.
+    /// The operation reports a full disk. A write fails after half of its bytes were written.
     NoSpace,
-    /// A sync that reports success and does nothing: what a harness must be able to notice.
+    /// A sync reports success but does nothing. A test harness must be able to detect this.
     LostSync,
 }
 
@@ -89,17 +88,17 @@ impl SimDisk {
         }
     }
 
-    /// Operations that changed the disk so far.
+    /// The number of operations that have changed the disk so far.
     pub fn operations(&self) -> u64 {
         self.disk.borrow().operations
     }
 
-    /// Power fails during operation `number` (counted as [`SimDisk::operations`] does).
+    /// Schedules a power failure during operation `number`, as [`SimDisk::operations`] counts them.
     pub fn crash_at(&self, number: u64) {
         self.disk.borrow_mut().crash_at = Some(number);
     }
 
-    /// Power fails now.
+    /// Simulates a power failure at once.
     pub fn crash_now(&self) {
         self.disk.borrow_mut().halted = true;
     }
@@ -115,13 +114,13 @@ impl SimDisk {
         self.disk.borrow_mut().restart(variant);
     }
 
-    /// Ends the run as a kill of the process does: operations in flight do not happen, everything
-    /// else stays as it is, synced or not.
+    /// Simulates a kill of the process. Operations in flight are lost, and all completed changes stay, whether synced or
+    /// not.
     pub fn kill(&self) {
         self.disk.borrow_mut().new_run();
     }
 
-    /// `fault` hits operation `number`.
+    /// Injects `fault` into the operation with this number.
     pub fn fail_at(&self, number: u64, fault: Fault) {
         self.disk.borrow_mut().faults.insert(number, fault);
     }
@@ -132,12 +131,12 @@ impl SimDisk {
         disk.failing_read = Some(disk.reads + nth);
     }
 
-    /// Bytes of file content that fit, None for no limit.
+    /// Limits the total size of the disk's files, in bytes. `None` means no limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.disk.borrow_mut().capacity = bytes;
     }
 
-    /// No operation completes in the next `reaps` looks at the disk.
+    /// Stalls the disk, so that no operation completes during the next `reaps` polls.
     pub fn stall(&self, reaps: u64) {
         self.disk.borrow_mut().stalled = reaps;
     }

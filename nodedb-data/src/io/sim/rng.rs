@@ -18,12 +18,12 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound`, 0 when that is 0. Its bias is below 2⁻³² for bounds below 2³².
+    /// Returns a random number below `bound`, or 0 if `bound` is 0. Its bias is below 2⁻³² for bounds below 2³².
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// True in `times` of `of` cases.
+    /// Returns true with the probability `times / of`.
     pub fn chance(&mut self, times: u64, of: u64) -> bool {
         self.below(of) < times
     }

@@ -52,7 +52,7 @@ enum Value {
     Computed(Computed),
 }
 
-/// What is read of each row, each once.
+/// The distinct inputs that a grouping reads from each row.
 #[derive(Default)]
 pub(super) struct GroupInputs(pub(super) Vec<Input>);
 
@@ -101,11 +101,12 @@ fn truth(values: &ArrayRef) -> Result<BooleanBuffer> {
     })
 }
 
-/// Conditions that are tested on batches, with their sources.
+/// The conditions that a grouping tests on batches of rows, each with the position of its source in the query.
 pub(super) struct Conditions(Vec<(usize, Computed)>);
 
 impl Conditions {
-    /// `sources` are expressions. Their columns are added to `inputs`. `part`: any one.
+    /// Creates the conditions for `sources`, which must be expressions, and adds their columns to `inputs`. `part` may be
+    /// the part of any shard.
     pub(super) fn new(
         sources: &[usize],
         part: &Part,
@@ -124,7 +125,7 @@ impl Conditions {
         self.0.iter().all(|(_, condition)| condition.is_light())
     }
 
-    /// The rows that meet all of them.
+    /// Filters a batch, and returns the rows that meet all conditions.
     pub(super) async fn test(
         &self,
         cx: &Context,
@@ -149,10 +150,10 @@ impl Conditions {
     }
 }
 
-/// Groups of one statement on this core.
+/// The state of one statement's partial aggregation on this core.
 pub(super) struct Groups<'a> {
     cx: &'a Context,
-    /// What is read of each row.
+    /// The inputs that are read from each row.
     pub(super) inputs: Vec<Input>,
     columns: Columns,
     conditions: Conditions,
@@ -162,14 +163,15 @@ pub(super) struct Groups<'a> {
     sets: Vec<GroupingSet>,
     pub(super) batch_rows: usize,
     held: MemoryCharge<'a>,
-    /// Rows that were added to groups.
+    /// The number of rows that were added to groups.
     pub(super) rows: u64,
-    /// Rows read.
+    /// The number of rows that were read.
     pub(super) fetched: u64,
 }
 
 impl<'a> Groups<'a> {
-    /// `tested`: sources that are expressions; all of them must be true of a row. `part`: any one.
+    /// Creates the state for a grouping. `tested` lists the expression sources that must all be true for a row to count.
+    /// `part` may be the part of any shard.
     pub(super) fn new(
         cx: &'a Context,
         grouping: &Grouping,
@@ -256,7 +258,7 @@ impl<'a> Groups<'a> {
         })
     }
 
-    /// Adds rows of a block.
+    /// Reads the given rows of a block and adds them to their groups.
     pub(super) async fn add(&mut self, part: &Part, block: u16, rows: &BlockSet) -> Result<()> {
         let rows = rows.to_surrogates(block);
         let mut left = &rows[..];
@@ -275,7 +277,7 @@ impl<'a> Groups<'a> {
         Ok(())
     }
 
-    /// Adds rows by the columns of [`Groups::inputs`].
+    /// Adds the rows of a batch to their groups. The batch has the columns of [`Groups::inputs`].
     pub(super) async fn add_batch(&mut self, part: &Part, batch: RecordBatch) -> Result<()> {
         let batch = self.conditions.test(self.cx, part, batch).await?;
         self.rows += batch.num_rows() as u64;
@@ -329,7 +331,7 @@ impl<'a> Groups<'a> {
         Ok(())
     }
 
-    /// Sends the groups and forgets them.
+    /// Sends the partial aggregates of all groups, and then clears the groups.
     pub(super) async fn send(&mut self) -> Result<()> {
         for set in &mut self.sets {
             set.send(self.cx).await?;

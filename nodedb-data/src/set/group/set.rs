@@ -37,7 +37,8 @@ pub(super) struct GroupingSet {
 }
 
 impl GroupingSet {
-    /// `types`: those of the values that keys and aggregates name.
+    /// Creates an empty grouping set. `types` are the types of the values that the keys and aggregates refer to by
+    /// position.
     pub(super) fn new(
         number: Option<i32>,
         keys: &[usize],
@@ -76,7 +77,7 @@ impl GroupingSet {
         })
     }
 
-    /// Adds at least one row. `values`: an array for each value of the grouping.
+    /// Adds one or more rows to their groups. `values` has an array for each value of the grouping.
     pub(super) async fn add(
         &mut self,
         cx: &Context,
@@ -120,7 +121,8 @@ impl GroupingSet {
         cx.spend(units as u32).await
     }
 
-    /// Sends one row as a group of its own, without a pass over its values. They are too large for a turn.
+    /// Sends one row as a group of its own, without scanning its values. It is used for values that are too large to
+    /// process in a turn.
     pub(super) async fn send_row(&self, cx: &Context, values: &[ArrayRef]) -> Result<()> {
         let keys = self.keys.iter().map(|at| by_value(&values[*at]));
         let mut columns = keys.collect::<Result<Vec<_>>>()?;
@@ -164,7 +166,7 @@ impl GroupingSet {
         self.table.bytes() + self.shown_bytes + totals.sum::<usize>()
     }
 
-    /// Sends the groups and forgets them.
+    /// Sends the partial aggregates of all groups, and then clears the groups.
     pub(super) async fn send(&mut self, cx: &Context) -> Result<()> {
         let shown = std::mem::take(&mut self.shown);
         if self.keys.is_empty() {

@@ -41,7 +41,7 @@ const PREFETCHED_MIN: usize = 1024;
 const UNSEEN: u32 = u32::MAX;
 const PENDING: u32 = u32::MAX - 1;
 
-/// Groups by number, in the order in which they were met.
+/// The hash table that maps grouping keys to group numbers. Groups are numbered in order of first appearance.
 pub(super) struct Table {
     /// Hash in the high half, group and one in the low; 0 is free. A power of two.
     slots: Vec<u64>,
@@ -216,7 +216,7 @@ impl Table {
         }
     }
 
-    /// Groups so far.
+    /// The number of groups so far.
     pub(super) fn len(&self) -> usize {
         self.keys.len()
     }
@@ -229,7 +229,7 @@ impl Table {
             + self.long.capacity()
     }
 
-    /// Makes room for so many more groups, a turn's work at a time.
+    /// Grows the table so that it has room for `groups` more groups. The rehashing is spread over turns.
     pub(super) async fn reserve(&mut self, groups: usize, cx: &Context) -> Result<()> {
         let wanted = ((self.len() + groups) * 2).next_power_of_two();
         if wanted <= self.slots.len() {
@@ -251,8 +251,8 @@ impl Table {
         Ok(())
     }
 
-    /// Appends the group of each row to `groups`, and to `new` the rows with which a group begins.
-    /// There is room for as many groups as rows.
+    /// Appends the group number of each row to `groups`, and appends the rows that start a new group to `new`. The table
+    /// must have room for one new group per row.
     pub(super) fn find(
         &mut self,
         keys: &[ArrayRef],

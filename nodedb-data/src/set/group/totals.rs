@@ -20,7 +20,7 @@ use nodedb_types::numeric::{DECIMAL_NAN, Numeric};
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
 use nodedb_types::{Failure, Result};
 
-/// One aggregate of all groups.
+/// The partial state of one aggregate, with a value for each group.
 pub(super) struct Totals {
     /// Of the values; that of a count means nothing.
     data_type: Arrow,
@@ -72,7 +72,7 @@ fn ranked(rank: i64) -> f64 {
 }
 
 impl Totals {
-    /// `of`: the type of the values; none where rows are counted.
+    /// Creates the empty state of an aggregate. `of` is the type of its input values, or `None` if it counts rows.
     pub(super) fn new(measure: Measure, of: Option<&Arrow>) -> Result<Totals> {
         let refused = || Failure::internal(format!("{measure:?} of {of:?} in a core"));
         let is_open = of == Some(&OPEN_NUMERIC);
@@ -125,7 +125,7 @@ impl Totals {
         self.known.capacity() * (1 + width)
     }
 
-    /// Makes place for the groups below `groups`.
+    /// Resizes the state to hold `groups` groups.
     pub(super) fn grow(&mut self, groups: usize) {
         self.known.resize(groups, false);
         match &mut self.state {
@@ -150,7 +150,7 @@ impl Totals {
         }
     }
 
-    /// Adds the values of rows to their groups. `filter`: the rows that count.
+    /// Adds each row's value to the aggregate of its group. If `filter` is given, only the rows that it selects are added.
     pub(super) fn add(
         &mut self,
         groups: &[u32],

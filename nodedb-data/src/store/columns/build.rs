@@ -17,8 +17,8 @@ const ROWS_MAX: usize = 1 << 16;
 const COLUMN_BYTES_MAX: usize = EXTENT_BYTES_MAX - (64 << 10);
 /// Bytes that are gathered for a row group.
 const GATHERED_BYTES_MAX: usize = 8 << 20;
-/// Bytes of a row group at the most, unless it has very few rows: to read a row, all of its row
-/// group is in memory at once.
+/// The maximum size of a row group in bytes, unless it has very few rows. Reading one row needs its whole row group in
+/// memory.
 pub const ROW_GROUP_BYTES_MAX: usize = 2 << 20;
 /// Columns up to this length are in the first page, as far as there is room.
 const SHORT_BYTES: usize = 6 << 10;
@@ -26,7 +26,7 @@ const FIRST_BYTES_MAX: usize = 256 << 10;
 
 const _: () = assert!(COLUMN_BYTES_MAX > ROW_BYTES_MAX + 7 && COLUMN_BYTES_MAX > ROWS_MAX * 9);
 
-/// A row group that is being made.
+/// Collects rows into the columns of a new row group.
 pub struct RowGroupBuilder {
     columns: Vec<ColumnBuilder>,
     has_key: bool,
@@ -43,7 +43,7 @@ pub struct RowGroupBuilder {
 }
 
 impl RowGroupBuilder {
-    /// For at most `rows_max` rows of this collection, of which about `rows` will come.
+    /// Creates a builder for at most `rows_max` rows of the table. `rows` is the expected number of rows.
     pub fn new(collection: &Collection, rows: usize, rows_max: usize) -> RowGroupBuilder {
         let own = [DataType::Int8; OWN];
         let types = own
@@ -68,7 +68,7 @@ impl RowGroupBuilder {
         self.ordinals.len()
     }
 
-    /// Whether there is room for so many more rows, with so many bytes together.
+    /// Whether the row group has room for `rows` more rows with `bytes` bytes in total.
     pub fn has_room(&self, rows: usize, bytes: usize) -> bool {
         let all = self.rows() + rows;
         // A text takes up to 7 bytes beside its own.
@@ -77,9 +77,9 @@ impl RowGroupBuilder {
             && (all == 1 || self.gathered + bytes < GATHERED_BYTES_MAX)
     }
 
-    /// Appends up to [`PUSHED_MAX`] rows at ordinals behind those before, counted from the id
-    /// range's first. `added` has the columns that are younger than a row. XX001 when one is none
-    /// of the collection; the row group is of no use then.
+    /// Appends up to [`PUSHED_MAX`] rows, each with its ordinal within the id range. The ordinals must follow those
+    /// appended before. `added` has the values of columns that were added after a row was written. Fails with XX001 if a
+    /// row does not match the table's definition, and the builder is then unusable.
     pub fn push(
         &mut self,
         rows: &[(u32, Version<'_>)],
@@ -134,7 +134,7 @@ impl RowGroupBuilder {
         Ok(())
     }
 
-    /// The columns are to be encoded. There is a row at least.
+    /// Returns the encoder for the collected columns. The builder must have at least one row.
     pub fn finish(mut self) -> Encoder {
         // A column that no row was written with may belong to an `ALTER TABLE` that is rolled back later.
         self.columns.truncate(OWN + self.width);
@@ -190,7 +190,7 @@ fn put_ordinals(ordinals: &[u32], out: &mut Vec<u8>) -> u32 {
 
 /// Encodes a row group column by column.
 pub struct Encoder {
-    /// The first ordinal, counted from the id range's first, and the number of ordinals.
+    /// The first ordinal of the row group, relative to the start of its id range.
     pub(super) first: u32,
     pub(super) ordinals: u32,
     pub(super) rows: u32,
@@ -228,7 +228,7 @@ impl Encoder {
         true
     }
 
-    /// Bytes so far.
+    /// The number of bytes encoded so far.
     pub fn bytes(&self) -> usize {
         self.pages.iter().map(Vec::len).sum()
     }

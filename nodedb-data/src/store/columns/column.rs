@@ -36,7 +36,7 @@ use super::integers::{self, Integers, VECTOR};
 use crate::fields::malformed;
 
 const HEADER_BYTES: usize = 16;
-/// Values that are pushed at a time at the most.
+/// The maximum number of values that one call may push to a column builder.
 pub const PUSHED_MAX: usize = 32;
 
 /// Texts from one whose place is known to the next.
@@ -51,7 +51,7 @@ const POWERS: [f64; DIGITS_MAX + 1] = [
 /// Whole numbers above are not all floating-point numbers.
 const WHOLE_MAX: f64 = (1u64 << 53) as f64;
 
-/// How values are written.
+/// The encoding of a column's values in a row group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Form {
     Numbers = 1,
@@ -108,7 +108,7 @@ pub struct ColumnBuilder {
 }
 
 impl ColumnBuilder {
-    /// With room for so many values.
+    /// Creates a column builder with room for `rows` values.
     pub fn new(data_type: &DataType, rows: usize) -> ColumnBuilder {
         ColumnBuilder {
             kind: Kind::of(data_type),
@@ -124,7 +124,7 @@ impl ColumnBuilder {
         self.integers.len()
     }
 
-    /// Of texts at most so many bytes will be written, but for headers.
+    /// An upper bound of the encoded size of a text column in bytes, without headers. It is 0 for a column of numbers.
     pub fn text_bytes_max(&self) -> usize {
         match self.kind {
             Kind::Text => self.rows() * 3 + self.words.bytes_max(),
@@ -138,7 +138,7 @@ impl ColumnBuilder {
         self.integers.extend(numbers);
     }
 
-    /// Appends up to [`PUSHED_MAX`] values or NULLs. XX001 when one is none of the column's type.
+    /// Appends up to [`PUSHED_MAX`] values or NULLs. Fails with XX001 if a value is not of the column's type.
     pub fn push(&mut self, values: &[Option<&[u8]>]) -> Result<()> {
         let (Kind::Number(width) | Kind::Float(width)) = self.kind else {
             self.push_texts(values);
@@ -183,7 +183,7 @@ impl ColumnBuilder {
         self.integers.push(before.unwrap_or(0));
     }
 
-    /// Appends the column.
+    /// Encodes the column and appends it to `out`.
     pub fn finish(mut self, out: &mut Vec<u8>) {
         let header_at = out.len();
         out.resize(header_at + HEADER_BYTES, 0);
@@ -276,7 +276,7 @@ struct Decimals {
     exceptions: Vec<(u32, i64)>,
 }
 
-/// The floating-point number of these bits, which were widened from so many bytes.
+/// Converts the bits of a floating-point number of `width` bytes, stored in an `i64`, to an `f64`.
 pub fn float_of(bits: i64, width: usize) -> f64 {
     match width {
         4 => f64::from(f32::from_bits(bits as u32)),
@@ -350,7 +350,7 @@ fn u32_at(bytes: &[u8], at: usize) -> usize {
 }
 
 impl<'a> Column<'a> {
-    /// The column that begins here.
+    /// Wraps the encoded column at the start of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Column<'a> {
         let (header, rest) = bytes.split_at(HEADER_BYTES);
         let len = u32_at(header, 4);
@@ -383,7 +383,7 @@ impl<'a> Column<'a> {
         self.len
     }
 
-    /// Bytes of a number.
+    /// The size in bytes of each value in a column of numbers.
     pub fn width(&self) -> usize {
         self.width
     }
@@ -392,7 +392,7 @@ impl<'a> Column<'a> {
         self.form
     }
 
-    /// A bit for each value, which is set for NULL; `None` when there are none.
+    /// Returns the NULL bitmap, in which a set bit means NULL. Returns `None` if the column has no NULLs.
     pub fn nulls(&self) -> Option<&'a [u8]> {
         self.nulls
     }
@@ -401,7 +401,7 @@ impl<'a> Column<'a> {
         self.nulls.is_some_and(|nulls| is_set(nulls, at))
     }
 
-    /// Appends the bytes of a value; false for NULL.
+    /// Appends the bytes of the value at position `at` to `out`. Returns false if the value is NULL.
     pub fn get(&self, at: usize, out: &mut Vec<u8>) -> bool {
         if self.is_null(at) {
             return false;
@@ -422,22 +422,22 @@ impl<'a> Column<'a> {
         true
     }
 
-    /// The numbers of a column of numbers, those of NULLs among them.
+    /// Returns the stored integers of a column of numbers, including the placeholders for NULLs.
     pub fn integers(&self) -> Integers<'a> {
         self.integers
     }
 
-    /// The number at a place of a column of numbers, whether it is NULL or not.
+    /// Returns the stored integer at position `at` of a column of numbers, even if the value is NULL.
     pub fn integer(&self, at: usize) -> i64 {
         self.integers.get(at)
     }
 
-    /// What the integers of decimals are divided by.
+    /// The power of ten by which the stored integers of a decimal-encoded column are divided.
     pub fn power(&self) -> f64 {
         POWERS[self.digits]
     }
 
-    /// Of decimals: the exceptions from a place on, with their places and bits.
+    /// Returns the exceptions of a decimal-encoded column from position `at` on, each as its position and its raw bits.
     pub fn exceptions_from(&self, at: usize) -> impl Iterator<Item = (usize, i64)> + use<'a> {
         let exceptions = &self.rest[..self.count * EXCEPTION_BYTES];
         let (exceptions, _) = exceptions.as_chunks::<EXCEPTION_BYTES>();
@@ -454,7 +454,7 @@ impl<'a> Column<'a> {
         (place == at).then_some(bits)
     }
 
-    /// Number of different texts of a column of words.
+    /// The number of distinct texts in a dictionary-encoded column.
     pub fn words(&self) -> usize {
         self.count
     }
@@ -463,13 +463,13 @@ impl<'a> Column<'a> {
         self.all_words().get(word)
     }
 
-    /// Of a column of words.
+    /// Returns the dictionary of a dictionary-encoded column.
     #[inline]
     pub fn all_words(&self) -> Dictionary<'a> {
         Dictionary::new(self.rest, self.count, self.width == 1)
     }
 
-    /// Of a column of texts: shows those of neighbours, as long as `see` wants more.
+    /// Calls `see` with each text in a range of positions, until it returns false. The column must store plain texts.
     pub fn each_text(&self, run: Range<usize>, mut see: impl FnMut(&'a [u8]) -> bool) {
         debug_assert!(self.form == Form::Texts, "only plain texts have lengths");
         let (starts, bytes) = self.rest.split_at(self.len.div_ceil(STRIDE) * 4);
@@ -486,7 +486,8 @@ impl<'a> Column<'a> {
         }
     }
 
-    /// Of a column of texts: shows those at these places, which ascend, as long as `see` wants more.
+    /// Calls `see` with the text at each of the ascending positions `places`, until it returns false. The column must store
+    /// plain texts.
     pub fn texts_at(&self, places: &[u32], mut see: impl FnMut(&'a [u8]) -> bool) {
         debug_assert!(places.is_sorted(), "positions ascend");
         let (starts, bytes) = self.rest.split_at(self.len.div_ceil(STRIDE) * 4);

@@ -15,7 +15,7 @@ const GROUP: usize = 8;
 /// The bits of an entry of the hash table that hold a word's number plus 1. The others are of its hash.
 const NUMBER: u32 = (1 << 17) - 1;
 
-/// Different byte strings, numbered in the order in which they came.
+/// Builds the dictionary of a column: its distinct byte strings, numbered in order of first appearance.
 #[derive(Default)]
 pub struct DictionaryBuilder {
     bytes: Vec<u8>,
@@ -54,7 +54,7 @@ impl DictionaryBuilder {
         self.ends.len()
     }
 
-    /// Whether the encoded form is that of short words.
+    /// Whether all words are shorter than 256 bytes, so that the dictionary is encoded in the short form.
     pub fn are_short(&self) -> bool {
         self.longest <= usize::from(u8::MAX)
     }
@@ -68,7 +68,7 @@ impl DictionaryBuilder {
         }
     }
 
-    /// The same, whichever form it will be, but for a few bytes.
+    /// An upper bound of the dictionary's encoded size in either form, to within a few bytes.
     pub fn bytes_max(&self) -> usize {
         self.bytes.len() + self.count() * 4
     }
@@ -91,7 +91,8 @@ impl DictionaryBuilder {
         prefetch(self.table.get(place..=place).unwrap_or_default());
     }
 
-    /// The number of a word with its [`hash`]. It is added if it is new.
+    /// Returns the number of a word in the dictionary, and adds the word if it is new. The second argument is the word's
+    /// [`hash`].
     #[inline]
     pub fn number_of(&mut self, word: &[u8], hash: u32) -> usize {
         if self.table.len() <= self.count() * 2 {
@@ -133,7 +134,7 @@ impl DictionaryBuilder {
         }
     }
 
-    /// Appends the words.
+    /// Encodes the dictionary and appends it to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let begun = out.len();
         let words = 0..self.count();
@@ -156,7 +157,7 @@ impl DictionaryBuilder {
     }
 }
 
-/// Encoded words.
+/// An encoded dictionary of a column's distinct texts, read in place.
 #[derive(Clone, Copy)]
 pub struct Dictionary<'a> {
     /// The starts of groups, or the ends of words.
@@ -167,7 +168,7 @@ pub struct Dictionary<'a> {
 }
 
 impl<'a> Dictionary<'a> {
-    /// So many words, which these bytes begin with.
+    /// Wraps the encoded dictionary of `count` words at the start of `bytes`.
     pub fn new(bytes: &'a [u8], count: usize, are_short: bool) -> Dictionary<'a> {
         let (offsets, lengths) = match are_short {
             true => (count.div_ceil(GROUP), count.next_multiple_of(GROUP)),
@@ -182,7 +183,7 @@ impl<'a> Dictionary<'a> {
         }
     }
 
-    /// The word with a number below their count.
+    /// Returns the word with this number, which must be less than the number of words.
     #[inline]
     pub fn get(&self, word: usize) -> &'a [u8] {
         let offset = |at: usize| u32::from_le_bytes(self.offsets[at]) as usize;

@@ -28,7 +28,7 @@
 
 use std::ops::Range;
 
-/// Numbers of a vector.
+/// The number of integers in a vector, which is the unit of bit-packing and of zone maps.
 pub const VECTOR: usize = 1024;
 /// Numbers of a vector of differences from one that is there as it is to the next.
 const STRIDE: usize = 128;
@@ -142,7 +142,7 @@ fn pack(numbers: impl Iterator<Item = u64>, bits: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&word.to_le_bytes()[..used.div_ceil(8)]);
 }
 
-/// Appends the numbers.
+/// Encodes the numbers as bit-packed vectors and appends them to `out`.
 pub fn encode(numbers: &[i64], out: &mut Vec<u8>) {
     let headers_at = out.len();
     let headers = numbers.len().div_ceil(VECTOR) * HEADER_BYTES;
@@ -230,7 +230,7 @@ const UNPACK: [Unpack; BITS_MAX + 1] = unpack_by_bits!(
     39 40 41 42 43 44 45 46 47 48 49 50 51 52 53 54 55 56
 );
 
-/// Encoded numbers.
+/// A sequence of bit-packed integers, read in place.
 #[derive(Clone, Copy)]
 pub struct Integers<'a> {
     headers: &'a [u8],
@@ -341,7 +341,7 @@ impl Vector<'_> {
 }
 
 impl<'a> Integers<'a> {
-    /// `len` numbers, which these bytes begin with.
+    /// Wraps the `len` encoded integers at the start of `bytes`.
     pub fn new(bytes: &'a [u8], len: usize) -> Integers<'a> {
         let (headers, vectors) = bytes.split_at(len.div_ceil(VECTOR) * HEADER_BYTES);
         Integers {
@@ -381,7 +381,7 @@ impl<'a> Integers<'a> {
         }
     }
 
-    /// The number at a place below the length.
+    /// Returns the integer at position `at`, which must be less than the length.
     pub fn get(&self, at: usize) -> i64 {
         debug_assert!(at < self.len, "the number exists");
         let vector = self.vector(at / VECTOR);
@@ -396,7 +396,7 @@ impl<'a> Integers<'a> {
         whole.wrapping_add(least).wrapping_add(above)
     }
 
-    /// Appends all numbers of a vector.
+    /// Decodes the vector with this number and appends all its integers to `out`.
     pub fn read(&self, number: usize, out: &mut Vec<i64>) {
         let vector = self.vector(number);
         let (len, first) = (self.length(number), out.len());
@@ -425,7 +425,7 @@ impl<'a> Integers<'a> {
         }
     }
 
-    /// Appends the numbers at neighbouring places.
+    /// Appends the integers in a range of positions to `out`.
     pub fn read_run(&self, run: Range<usize>, out: &mut Vec<i64>) {
         debug_assert!(run.end <= self.len, "the numbers exist");
         let mut from = run.start;
@@ -442,7 +442,7 @@ impl<'a> Integers<'a> {
         }
     }
 
-    /// Appends the numbers at these places, which ascend.
+    /// Appends the integers at the ascending positions `places` to `out`.
     pub fn read_each(&self, places: &[u32], out: &mut Vec<i64>) {
         debug_assert!(places.is_sorted(), "positions ascend");
         let (mut numbers, mut left) = (Vec::new(), places);

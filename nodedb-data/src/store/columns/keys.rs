@@ -22,12 +22,13 @@ pub fn number(key: &[u8]) -> Option<i64> {
     i64::try_from(number).ok()
 }
 
-/// The key that a number is.
+/// Encodes a number as the bytes of a hidden key.
 pub fn bytes(number: i64) -> [u8; 8] {
     (number as u64).to_be_bytes()
 }
 
-/// The numbers from a key on, or up to it.
+/// Returns the inclusive range of hidden key numbers that a scan covers if it starts at `from` and goes in the given
+/// direction.
 pub fn bounds(from: Bound<&[u8]>, ascending: bool) -> (i64, i64) {
     let (from, is_excluded) = match from {
         Bound::Unbounded => return (0, i64::MAX),
@@ -109,7 +110,8 @@ impl Columns {
         Ok(())
     }
 
-    /// The rows here that have this key. Only one whose newest version is here has it still.
+    /// Returns the rows in row groups that have this hidden key. A row still has the key only if its newest version is in a
+    /// row group.
     pub fn find_key(&self, key: &[u8]) -> Result<Vec<(i64, Surrogate)>, PageMiss> {
         let Some(key) = number(key) else {
             return Ok(Vec::new());
@@ -117,8 +119,8 @@ impl Columns {
         self.scan_keys((key, key), true, usize::MAX, &|_| true)
     }
 
-    /// The first `max` keys from `low` to `high`, or the last ones, in this order. `is_newest`: whether a
-    /// row's newest version is here.
+    /// Returns up to `max` hidden keys between `low` and `high` with their rows, in ascending or descending order.
+    /// `is_newest` tells whether a row's newest version is in a row group.
     pub fn scan_keys(
         &self,
         (low, high): (i64, i64),

@@ -66,7 +66,7 @@ const DIRECTORY_BYTES: usize = 8;
 const ENTRY_BYTES: usize = 8;
 const WORD_BYTES: usize = 12;
 
-/// Bytes of encoded columns.
+/// A buffer pool page with encoded columns of a row group.
 #[derive(Clone)]
 pub struct ColumnPage(Vec<u8>);
 
@@ -96,7 +96,7 @@ struct RowGroup {
     /// Of hidden keys; the other way round where there are none.
     least_key: i64,
     largest_key: i64,
-    /// Those that may be read.
+    /// A bitmap of the ordinals whose version in this row group may still be read.
     rows: Vec<u64>,
     /// Number of them.
     used: u32,
@@ -243,16 +243,16 @@ impl Pageable for RangeHead {
     }
 }
 
-/// The columns as they were at one moment.
+/// The state of a table's columnar storage at one moment.
 #[derive(Clone)]
 pub struct ColumnsSnapshot {
     pub heads: PageTable<RangeHead>,
     pub parts: PageTable<ColumnPage>,
-    /// The number of the next page.
+    /// The number that the next new page gets.
     pub next: u32,
 }
 
-/// A row that was put together.
+/// A row that was reassembled from the columns of a row group.
 pub struct DecodedRow {
     pub commit_ts: CommitTs,
     pub birth: CommitTs,
@@ -337,8 +337,8 @@ impl Columns {
         Columns::from_snapshot(state, share)
     }
 
-    /// The row groups as a checkpoint has them. Rows that have locations are to be
-    /// [noted](Columns::note_location) before any is read.
+    /// Restores the row groups from a checkpoint. Before any row is read, the caller must [note](Columns::note_location)
+    /// each row that has a location in the row log.
     pub fn from_snapshot(state: ColumnsSnapshot, share: ShardIds) -> Columns {
         let mut columns = Columns {
             share,
@@ -359,7 +359,7 @@ impl Columns {
         self.state.clone()
     }
 
-    /// Rows whose newest version is here.
+    /// The number of rows whose newest version is in a row group.
     pub fn newest(&self) -> u64 {
         self.newest
     }
@@ -375,24 +375,25 @@ impl Columns {
             .expect("rows have ids of their shard")
     }
 
-    /// A row changes.
+    /// Records that a row has changed, and marks its id range to be checked for conversion.
     pub fn touch(&mut self, surrogate: Surrogate) {
         let (id_range, _) = self.own_ordinal(surrogate);
         self.changes += 1;
         self.touched.insert(id_range);
     }
 
-    /// Changes so far.
+    /// The number of row changes that have been recorded so far.
     pub fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// Id ranges that are to be looked at.
+    /// Returns the id ranges that must be checked for conversion.
     pub fn touched(&self) -> Vec<u32> {
         self.touched.iter().copied().collect()
     }
 
-    /// The id range need not be looked at before a row of it changes; or it must be again.
+    /// Marks an id range as one that must be checked for conversion, or clears the mark. A change to one of its rows sets
+    /// the mark again.
     pub fn set_touched(&mut self, id_range: u32, is_touched: bool) {
         match is_touched {
             true => self.touched.insert(id_range),
@@ -400,7 +401,7 @@ impl Columns {
         };
     }
 
-    /// Whether a version of the row is here that may be read.
+    /// Whether a row group has a version of the row that may still be read.
     pub fn contains(&self, surrogate: Surrogate) -> bool {
         let Some((id_range, ordinal)) = self.ordinal(surrogate) else {
             return false;
@@ -409,7 +410,8 @@ impl Columns {
         head.is_some_and(|head| head.0.iter().any(|row_group| row_group.contains(ordinal)))
     }
 
-    /// Whether the key of a row whose newest version is here is here as well, and not in the key index.
+    /// Whether the row's key is stored in its row group instead of the key index. The row's newest version must be in a row
+    /// group.
     pub fn has_key_of(&self, surrogate: Surrogate) -> bool {
         let (id_range, ordinal) = self.own_ordinal(surrogate);
         let head = self.state.heads.peek(id_range);
@@ -417,20 +419,20 @@ impl Columns {
         row_groups.any(|row_group| row_group.has_keys() && row_group.contains(ordinal))
     }
 
-    /// Whether row groups of a row's id range have ordinals behind the row's.
+    /// Whether the row groups of the row's id range extend past the row's ordinal.
     pub fn reach_beyond(&self, surrogate: Surrogate) -> bool {
         let (id_range, ordinal) = self.own_ordinal(surrogate);
         self.fill(id_range).end > ordinal + 1
     }
 
-    /// Whether a row group is there.
+    /// Whether the id range has the row group whose first page is `page`.
     pub fn holds_row_group(&self, id_range: u32, page: u32) -> bool {
         let head = self.state.heads.peek(id_range);
         let mut row_groups = head.iter().flat_map(|head| &head.0);
         row_groups.any(|row_group| row_group.page == page)
     }
 
-    /// How the row groups of an id range are used.
+    /// Returns the usage statistics of the row groups of an id range.
     pub fn fill(&self, id_range: u32) -> RangeUsage {
         let head = self.state.heads.peek(id_range);
         let row_groups = head.iter().flat_map(|head| &head.0);
@@ -441,7 +443,7 @@ impl Columns {
         })
     }
 
-    /// The end of the ordinals that row groups have.
+    /// The first ordinal after all row groups, or 0 if there are none.
     pub fn end(&self) -> u64 {
         let Some(id_range) = self.state.heads.numbers().last() else {
             return 0;
@@ -455,7 +457,7 @@ impl Columns {
         Some(id_range)
     }
 
-    /// Shows `visit` the rows of an id range that may be read here.
+    /// Calls `visit` for each row of an id range that has a readable version in a row group.
     pub fn walk(&self, id_range: u32, mut visit: impl FnMut(Surrogate)) {
         let head = self.state.heads.peek(id_range);
         let first = u64::from(id_range) * self.share.ids_per_range();
@@ -472,7 +474,7 @@ impl Columns {
         }
     }
 
-    /// The version of a row that is here.
+    /// Reads and decodes the version of a row that is stored in a row group.
     pub fn read(
         &self,
         surrogate: Surrogate,
@@ -503,13 +505,14 @@ impl Columns {
         ))
     }
 
-    /// A row that is here gets a location.
+    /// Records that one columnar row now has a newer version in the row log.
     pub fn supersede(&mut self) {
         debug_assert!(self.newest > 0, "a row is superseded once");
         self.newest -= 1;
     }
 
-    /// A start finds a row with a location: a version of it that is here is over.
+    /// Records at startup that a row has a location in the row log. If a row group has a version of the row, that version
+    /// is released.
     pub fn note_location(&mut self, surrogate: Surrogate) {
         let (id_range, _) = self.own_ordinal(surrogate);
         self.touched.insert(id_range);
@@ -519,7 +522,8 @@ impl Columns {
         }
     }
 
-    /// Nobody reads the version any more that is here of a row with a location.
+    /// Releases the columnar version of a row that has a newer version in the row log. Call it when no snapshot reads the
+    /// old version any more.
     pub fn release(&mut self, surrogate: Surrogate) {
         let (id_range, ordinal) = self.own_ordinal(surrogate);
         let mut head = self.state.heads.change(id_range);
@@ -534,8 +538,7 @@ impl Columns {
         }
     }
 
-    /// Puts a row group of an id range. Its rows are to be [admitted](Columns::admit). Gives its
-    /// number.
+    /// Adds an encoded row group to an id range and returns its number. Its rows must then be [admitted](Columns::admit).
     pub fn put(&mut self, id_range: u32, encoded: Encoder) -> u32 {
         let page = self.state.next;
         let (first, ordinals, row_count) = (encoded.first, encoded.ordinals, encoded.rows);
@@ -574,8 +577,7 @@ impl Columns {
         page
     }
 
-    /// The row's newest version is from now on that of a row group that is there, and in no other
-    /// one.
+    /// Makes the existing row group `page` hold the row's newest version, and removes the row from any other row group.
     pub fn admit(&mut self, surrogate: Surrogate, page: u32) {
         let (id_range, ordinal) = self.own_ordinal(surrogate);
         let mut head = self.state.heads.change(id_range);
@@ -600,7 +602,8 @@ impl Columns {
         }
     }
 
-    /// The same for rows of one id range that are in no row group yet.
+    /// Makes the row group `page` hold the newest versions of these rows. They must belong to `id_range` and be in no row
+    /// group yet.
     pub fn admit_new(&mut self, id_range: u32, page: u32, rows: impl Iterator<Item = Surrogate>) {
         let mut head = self.state.heads.change(id_range);
         let row_group = head.0.iter_mut().find(|row_group| row_group.page == page);
@@ -660,14 +663,14 @@ impl Columns {
     }
 }
 
-/// How row groups are used.
+/// The usage statistics of the row groups of one id range.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct RangeUsage {
-    /// Rows that may be read.
+    /// The number of rows in the row groups that may still be read.
     pub rows: u64,
-    /// Rows that the row groups were made with.
+    /// The number of rows that the row groups were built with.
     pub row_count: u64,
-    /// The end of their ordinals, counted from the id range's first.
+    /// The first ordinal after the row groups, relative to the start of the id range.
     pub end: u32,
 }
 

@@ -29,7 +29,7 @@ use crate::store::location::{Finder, LocationTable};
 
 /// Vectors of numbers that are read at once.
 const VECTORS_MAX: usize = 4;
-/// The same where few of their rows are wanted.
+/// The maximum number of vectors of integers that are read at once if only few of their rows are wanted.
 const SPARSE_VECTORS_MAX: usize = 16;
 /// Bytes of texts in all columns that are copied at once, unless it is one row.
 const TEXT_BYTES_MAX: usize = 64 << 10;
@@ -40,7 +40,7 @@ const WORDS_MAX: usize = 1 << 15;
 /// Rows of a row group by their numbers, ascending.
 #[derive(Clone, Debug)]
 pub enum RowSelection {
-    /// Neighbours.
+    /// A range of consecutive rows.
     Run(Range<usize>),
     Each(Vec<u32>),
 }
@@ -61,14 +61,14 @@ impl RowSelection {
     }
 }
 
-/// Columns of rows that are stored together column by column.
+/// The result of reading columns of several rows from one row group.
 #[derive(Debug)]
 pub struct ColumnBatch {
-    /// How many of the rows that were asked for this is about, from the first one on.
+    /// The number of requested rows that this batch covers, counted from the first.
     pub rows: usize,
-    /// Those among them that are to be read alone, by their places in the list, ascending.
+    /// The covered rows that are not in `arrays` and must be read one by one, as ascending positions in the requested list.
     pub others: Vec<usize>,
-    /// The wanted columns of the rest.
+    /// The wanted columns of the covered rows, except for the rows in `others`.
     pub arrays: Vec<ArrayRef>,
 }
 
@@ -118,12 +118,12 @@ impl GroupRows<'_> {
     }
 }
 
-/// A column that is wanted.
+/// A column that a columnar scan reads.
 pub struct ScanColumn {
-    /// Position in the collection.
+    /// The position of the column in the table.
     pub column: usize,
     pub data_type: DataType,
-    /// Dictionary-encoded texts may be returned as a dictionary array.
+    /// Whether dictionary-encoded texts may be returned as a dictionary array.
     pub is_by_word: bool,
     /// The dictionary that was read last, with its shard, page and offset.
     words: Option<((ShardId, u32, usize), ArrayRef)>,
@@ -254,8 +254,8 @@ impl Columns {
         })))
     }
 
-    /// How many of the first rows are here and have values outside of some of these bounds, as far as that is
-    /// known without a look at the values.
+    /// Returns how many leading rows of `ids` are columnar and can be skipped unread, because zone maps show that their
+    /// values are outside one of the bounds.
     pub fn count_pruned(
         &self,
         ids: &[u32],
@@ -411,8 +411,8 @@ fn primitive<T: ArrowPrimitiveType>(
 }
 
 impl Column<'_> {
-    /// The values of some rows. Where texts are too long for one step there are only those of the first
-    /// rows, at least of one, and `rows` is cut to these.
+    /// Decodes the values of the selected rows into an Arrow array. If the texts are too long for one step, it decodes only
+    /// the first rows (at least one) and shortens `rows` to match.
     pub fn array(
         &self,
         rows: &mut RowSelection,

@@ -19,14 +19,15 @@ use crate::executor::Signal;
 use crate::store::buffer_pool::PageMiss;
 use crate::store::page_table::PageTable;
 
-/// Bytes of each piece but the last.
+/// The size of a piece of out-of-line values, in bytes. Only a row's last piece may be shorter.
 pub const PIECE_BYTES: usize = SEGMENT_BYTES;
 /// The note of a segment that is a piece.
 const PIECE: u32 = u32::MAX;
 /// Pieces that are read ahead after a page miss.
 const READ_AHEAD: usize = 8;
 
-/// Places whose pieces may be unused.
+/// The list of places whose out-of-line pieces may be unused and wait to be freed. A place is the segment reserved for a
+/// large row's version.
 #[derive(Default)]
 pub struct Unused {
     /// Each with the number of its pieces that are freed already.
@@ -41,7 +42,7 @@ impl Unused {
     }
 }
 
-/// Keeps pieces that have no version yet.
+/// Keeps the out-of-line pieces of a large row from being freed until the row's version is stored.
 pub struct Reservation {
     pub place: u32,
     unused: Rc<Unused>,
@@ -61,7 +62,7 @@ pub(super) fn is_piece(segments: &PageTable<Segment>, number: u32) -> bool {
     segments.note(number) == Some(PIECE)
 }
 
-/// Removes the pieces of a checkpoint whose version was uncommitted or is not current.
+/// Removes the out-of-line pieces of a loaded checkpoint that belong to an uncommitted or superseded row version.
 pub(super) fn remove_orphans(segments: &mut PageTable<Segment>) {
     let pieces: Vec<u32> = segments
         .numbers()
@@ -78,7 +79,7 @@ pub(super) fn remove_orphans(segments: &mut PageTable<Segment>) {
 }
 
 impl RowLog {
-    /// Sets segments aside for a version and so many bytes of its values.
+    /// Reserves segments for a row version and `bytes` bytes of its out-of-line values.
     pub fn reserve(&mut self, bytes: usize) -> Reservation {
         assert!(bytes > 0, "a stub has an out-of-line value");
         if let Some(last) = self.last() {
@@ -94,7 +95,7 @@ impl RowLog {
         Reservation { place, unused }
     }
 
-    /// Puts the piece that follows those put so far.
+    /// Stores piece number `at` of a reservation's out-of-line values. Pieces must be stored in order.
     pub fn put_piece(&mut self, reservation: &Reservation, at: usize, bytes: Vec<u8>) {
         let number = segment_of_piece(reservation.place, at);
         assert!(
@@ -108,7 +109,7 @@ impl RowLog {
         self.segments.put(number, Segment(bytes), PIECE);
     }
 
-    /// Puts a version at the place that its stub names.
+    /// Stores the version of a large row in the reserved segment that its stub names.
     pub(super) fn put_stub(&mut self, version: &Version<'_>) -> Location {
         let place = RowView::new(version.row).ok().and_then(|row| row.place());
         let place = place.expect("a stub was checked before it is applied");
@@ -125,7 +126,8 @@ impl RowLog {
         Location::new(place, 0, len, false)
     }
 
-    /// A piece by its position; `None` when it was freed.
+    /// Reads piece number `at` of the out-of-line values of the version in segment `place`. Returns `None` if the piece was
+    /// freed.
     pub fn piece(&self, place: u32, at: usize) -> Result<Option<Ref<'_, [u8]>>, PageMiss> {
         let number = segment_of_piece(place, at);
         if !is_piece(&self.segments, number) {
@@ -136,7 +138,7 @@ impl RowLog {
         })))
     }
 
-    /// Begins to read the pieces from this one on.
+    /// Starts reading a version's out-of-line pieces from disk, beginning with piece number `from`.
     pub fn read_ahead(&self, place: u32, from: usize) {
         for at in from..from + READ_AHEAD {
             match self.piece(place, at) {
@@ -147,7 +149,7 @@ impl RowLog {
         }
     }
 
-    /// A segment of versions was freed.
+    /// Marks as unused the out-of-line pieces, if any, that belong to the freed segment `number`.
     pub(super) fn release_pieces(&self, number: u32) {
         if is_piece(&self.segments, segment_of_piece(number, 0)) {
             self.unused.add(number);
@@ -158,7 +160,8 @@ impl RowLog {
         self.unused.clone()
     }
 
-    /// Frees one unused piece, or finds that a place has none. False when nothing is left to do.
+    /// Takes one step of freeing unused out-of-line pieces, which frees at most one piece. Returns false if nothing is left
+    /// to do.
     pub fn free_piece(&mut self) -> bool {
         let Some((place, at)) = self.unused.places.borrow_mut().pop() else {
             return false;

@@ -22,7 +22,7 @@ use crate::run::key;
 const ENTRIES_PER_KEY_MAX: u64 = 8;
 
 pub(super) struct Dictionary {
-    /// Ascending, without duplicates and NULLs.
+    /// The vertex keys in ascending order, without duplicates and NULLs.
     pub keys: ArrayRef,
     key_type: DataType,
     /// The number of its first vertex.
@@ -58,7 +58,8 @@ fn comparable(keys: &ArrayRef, key_type: DataType) -> Result<ArrayRef> {
 }
 
 impl Dictionary {
-    /// `keys` may be in any order. The caller has checked that their numbers fit from `first` on.
+    /// Numbers the distinct `keys` in key order, starting at `first`. `keys` may be in any order. The caller has checked
+    /// that the numbers do not overflow.
     pub fn new(keys: &ArrayRef, key_type: DataType, first: Vertex) -> Result<Dictionary> {
         let form = comparable(keys, key_type)?;
         budget::reserve(2 * form.get_array_memory_size() + 48 * form.len());

@@ -10,11 +10,11 @@ use super::program::{Program, Side};
 
 pub(super) struct Block {
     pub rows: Rows,
-    /// A key that matches NULL with NULL has two columns: whether it is NULL, and the value.
+    /// The columns of the join keys. A key for which NULL matches NULL has two columns: a NULL flag and the value.
     pub keys: Vec<Column>,
-    /// The rows without a NULL that keeps them from matching anything; `None`: all of them.
+    /// Marks the rows that can match, because no NULL key prevents it. `None` means that all rows can.
     pub joinable: Option<NullBuffer>,
-    /// One side of each comparison, and where it is NULL.
+    /// This input's operand of each comparison of a mark join. `nulls` says where the operands are NULL.
     pub operands: Vec<Column>,
     pub nulls: Vec<Option<NullBuffer>>,
 }
@@ -59,7 +59,7 @@ impl Block {
         self.nulls.iter().any(|nulls| is_null(nulls, row))
     }
 
-    /// Bytes of the keys and operands that are not the bytes of the rows themselves.
+    /// The memory of the keys and operands that do not share their buffers with the rows, in bytes.
     pub(super) fn bytes_beside_rows(&self) -> usize {
         let columns = self.keys.iter().chain(&self.operands);
         let is_shared = |column: &Column| {
@@ -75,7 +75,7 @@ pub(super) fn is_null(nulls: &Option<NullBuffer>, row: usize) -> bool {
     nulls.as_ref().is_some_and(|nulls| nulls.is_null(row))
 }
 
-/// A hash for each of `rows` rows; without columns it is the same for all.
+/// Hashes each of `rows` rows over the given columns. Without columns, all rows get the same hash.
 pub(super) fn hashes<'a>(columns: impl Iterator<Item = &'a Column>, rows: usize) -> Vec<u64> {
     let mut hashes = vec![SEED; rows];
     columns.for_each(|column| column.mix_into(&mut hashes));

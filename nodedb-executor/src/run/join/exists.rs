@@ -31,8 +31,8 @@ fn equal<'a, T>(program: &'a Program, operands: &'a [T]) -> impl Iterator<Item =
     both.filter(|(c, _)| c.op == CompareOp::Eq).map(|(_, o)| o)
 }
 
-/// The table in which matches are looked for, and for a mark join with comparisons that of the
-/// rows with a NULL operand, if there are any.
+/// Builds the hash table in which a join looks for matches. For a mark join with comparisons, it also builds a table of the
+/// right rows with a NULL operand, if there are any.
 pub(super) async fn tables(
     around: Surroundings<'_>,
     store: &Store,
@@ -66,8 +66,8 @@ enum Wanted {
 }
 
 impl Probe<'_> {
-    /// Finds for each row of a block whether it has a match. Rows that are known to have one are
-    /// not asked again.
+    /// Determines for each row of a left block whether it has a match, and updates `found`. Rows that already have a match
+    /// are skipped.
     pub(super) async fn exists(&mut self, block: &Block, found: &mut [Found]) -> Result<()> {
         let program = self.around.program;
         let rows = block.rows.count;
@@ -202,7 +202,7 @@ impl Probe<'_> {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Emits the rows of a block that the mode shows once it is known which have a match.
+    /// Emits the rows of a left block that belong in the result of the join mode, given which rows have a match.
     pub(super) async fn emit_left(&self, block: &Block, found: &[Found]) -> Result<()> {
         let is_shown = |found: Found| match self.around.program.mode {
             JoinMode::Mark => true,

@@ -16,7 +16,8 @@ use super::program::{Comparison, Program};
 use super::store::{NONE, Store, id, place};
 use super::table::{Members, Table};
 
-/// The comparison, if groups may be cut down for it.
+/// Returns the join's only comparison, if each group of right rows with equal keys can be reduced to its least and greatest
+/// row for it.
 pub(super) fn only_comparison(program: &Program) -> Option<&Comparison> {
     let [only] = &program.comparisons[..] else {
         return None;
@@ -26,8 +27,8 @@ pub(super) fn only_comparison(program: &Program) -> Option<&Comparison> {
     (is_fit && program.filter.is_none()).then_some(only)
 }
 
-/// Whether each of the store's rows, by block and position, is needed. `table`: of all `members`, by
-/// their keys.
+/// Marks the stored rows that a comparison needs: the least or greatest rows of each key. The result is indexed by block
+/// and position. `table` must be the hash table of all `members` by their keys.
 pub(super) async fn rows(
     store: &Store,
     table: &Table,

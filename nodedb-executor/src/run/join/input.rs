@@ -12,7 +12,7 @@ use super::program::{Columns, Sizes, steps};
 use super::size;
 use crate::run::error::wrap;
 
-/// The kept columns of some rows.
+/// Some rows of a join input, with only the columns that the join needs.
 pub(super) struct Rows {
     pub columns: Vec<ArrayRef>,
     pub count: usize,
@@ -59,7 +59,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Reads as far as the first row.
+    /// Whether the input has any rows. It reads ahead to the first row without consuming it.
     pub(super) async fn has_rows(&mut self) -> Result<bool> {
         if self.waiting.is_none() {
             self.waiting = self.next().await?;
@@ -67,7 +67,7 @@ impl<'a> Input<'a> {
         Ok(self.waiting.is_some())
     }
 
-    /// The next rows, never none of them.
+    /// Returns the next non-empty group of rows, or `None` at the end of the input.
     pub(super) async fn next(&mut self) -> Result<Option<Rows>> {
         if let Some(rows) = self.waiting.take() {
             return Ok(Some(rows));
@@ -99,7 +99,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// The next rows to look for matches of. A file has many small batches, which are put together.
+    /// Returns the next rows to probe with. The many small batches of a spill file are concatenated.
     pub(super) async fn next_block(&mut self, memory: &MemoryReservation) -> Result<Option<Rows>> {
         match self.columns {
             Some(_) => self.next().await,
@@ -114,8 +114,8 @@ impl<'a> Input<'a> {
         rows.clamp(1, steps(cost, self.sizes))
     }
 
-    /// The next rows in buffers of their own. Small batches are put together, so that what is kept
-    /// of an input is in few pieces.
+    /// Returns the next rows in buffers of their own. Small batches are concatenated, so that a stored input has few
+    /// blocks.
     pub(super) async fn next_compact(
         &mut self,
         memory: &MemoryReservation,

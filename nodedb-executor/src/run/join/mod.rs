@@ -48,22 +48,23 @@ use program::{Program, SIZES, Sizes};
 
 pub(crate) use spatial::uses_tree;
 
-/// Which rows a join gives.
+/// The kind of a join, which determines the rows that it returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum JoinMode {
     Inner,
     Left,
     Right,
     Full,
-    /// Left rows with a match, and so on.
+    /// Returns the left rows that have a match.
     LeftSemi,
     LeftAnti,
     RightSemi,
     RightAnti,
-    /// All left rows with a Boolean column: whether a right row with equal keys, for which the
-    /// filter is true, makes `compare` true. NULL when none does and `compare` is NULL for one.
+    /// Returns all left rows with an added Boolean column, the mark. The candidates are the right rows that have equal keys
+    /// and pass the filter. The mark is true if `compare` is true for a candidate, otherwise NULL if `compare` is NULL for
+    /// one, and otherwise false.
     Mark,
-    /// As `Left`, but 21000 when a left row has more than one match.
+    /// Like `Left`, but fails with 21000 if a left row has more than one match.
     Single,
 }
 
@@ -107,14 +108,14 @@ impl JoinMode {
     }
 }
 
-/// Values that must be equal, of one type.
+/// An equi-join key: a left and a right expression of the same type that must be equal.
 #[derive(Clone, Debug)]
 pub(crate) struct JoinKey {
-    /// Over the left input's columns, by position.
+    /// The key's expression over the left input. It refers to columns by position.
     pub left: Expr,
-    /// Over the right input's columns, by position.
+    /// The key's expression over the right input. It refers to columns by position.
     pub right: Expr,
-    /// NULL matches NULL (`IS NOT DISTINCT FROM`); else it matches nothing.
+    /// Whether NULL matches NULL, as in `IS NOT DISTINCT FROM`. Otherwise NULL matches nothing.
     pub nulls_match: bool,
 }
 
@@ -122,20 +123,22 @@ pub(crate) struct JoinKey {
 pub(crate) struct JoinSpec {
     pub mode: JoinMode,
     pub keys: Vec<JoinKey>,
-    /// Over the left and then the right columns, by position. A pair counts where it is true.
+    /// An additional join condition that must be true for a pair of rows to match. It refers to columns by position, with
+    /// the left columns first.
     pub filter: Option<Expr>,
-    /// For [`JoinMode::Mark`]: comparisons of an expression over the left columns with one over the
-    /// right columns, of one type. They are connected by `AND`; none are true (`EXISTS`).
+    /// The comparisons of a [`JoinMode::Mark`] join, combined with `AND`. Each compares a left expression with a right
+    /// expression of the same type. An empty list counts as true, as for `EXISTS`.
     pub compare: Vec<(CompareOp, Expr, Expr)>,
-    /// Positions of the columns that are kept, `None` for all: left and then right columns, for a
-    /// semi or anti join those of its side, for a mark join the left ones and the mark.
+    /// The positions of the columns to output, or `None` for all. Positions count the left and then the right columns. A
+    /// semi or anti join has only the columns of its side, and a mark join has the left columns and the mark.
     pub output: Option<Vec<usize>>,
-    /// The left input waits for all right rows, because their keys filter it ([`super::key_filter`]).
+    /// Whether all right rows must be read before the left input starts, because their keys filter it
+    /// ([`super::key_filter`]).
     pub is_right_first: bool,
 }
 
-/// A join of two plans as the only partition; `schema`: of the output. Fails with XX000 when
-/// the parts of the specification do not fit each other.
+/// Creates the operator that joins two plans, with one partition. `schema` is the output schema. Fails with XX000 if `spec`
+/// is inconsistent.
 pub(crate) fn join(
     left: Arc<dyn ExecutionPlan>,
     right: Arc<dyn ExecutionPlan>,

@@ -10,7 +10,8 @@ use super::program::{Program, Side, Sizes, Source};
 use super::size;
 use super::store::{NONE, Store, place};
 
-/// Row of the left block and id of the right row. [`NONE`] stands for a row of NULLs on the right.
+/// A list of pairs, each with a row of the left block and the id of a right row. The id [`NONE`] stands for a right row of
+/// NULLs.
 #[derive(Default)]
 pub(super) struct Pairs {
     pub left: Vec<u32>,
@@ -36,7 +37,7 @@ impl Pairs {
         self.left.iter().copied().zip(self.right.iter().copied())
     }
 
-    /// Keeps the pairs that pass a test, which is also given their number.
+    /// Keeps the pairs that pass `test`, which gets each pair's position, left row and right id.
     pub(super) fn retain(&mut self, mut test: impl FnMut(usize, u32, u32) -> bool) {
         let mut kept = 0;
         for at in 0..self.left.len() {
@@ -50,16 +51,17 @@ impl Pairs {
     }
 }
 
-/// Makes columns of pairs.
+/// Builds the columns of joined rows from pairs of a left and a right row.
 pub(super) struct Gather<'a> {
     pub program: &'a Program,
-    /// `None` where the left side is all NULLs.
+    /// The block of the left rows, or `None` if the left side is all NULLs.
     pub left: Option<&'a Block>,
     pub right: &'a Store,
 }
 
 impl Gather<'_> {
-    /// How many of the pairs from `from` on fit into one step, at least one, and their bytes, about.
+    /// Returns how many pairs, starting at `from`, fit into one step, and their approximate size in bytes. The count is at
+    /// least one.
     pub(super) fn fitting(
         &self,
         sources: &[Source],
@@ -165,7 +167,8 @@ enum RightRows {
     One(UInt32Array),
     /// Block and position.
     Many(Vec<(usize, usize)>),
-    /// The same where some are NULL: position 0 has the NULL, and the blocks follow.
+    /// The block and position of each right row, when some right rows are NULL. Block 0 stands for the NULL row, and the
+    /// stored blocks follow it.
     ManyOrNull(Vec<(usize, usize)>),
 }
 

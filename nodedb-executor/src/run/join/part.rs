@@ -29,7 +29,7 @@ const DEPTH_MAX: u32 = 8;
 
 const _: () = assert!(DEPTH_MAX * super::program::SIZES.part_bits <= u64::BITS);
 
-/// Rows of both inputs whose hashes have some bits in common.
+/// One spilled partition of a grace hash join: the rows of both inputs whose key hashes share some bits.
 pub(super) struct Part {
     left: Arc<RowFile>,
     right: Arc<RowFile>,
@@ -136,7 +136,7 @@ impl Parts {
 }
 
 impl Run<'_> {
-    /// Whether dividing the inputs can separate right rows.
+    /// Whether partitioning the inputs can split up the right rows. That requires join keys and a depth below the limit.
     pub(super) fn can_divide(&self, inputs: &Inputs<'_>) -> bool {
         !self.around.program.keys.is_empty() && inputs.depth < DEPTH_MAX
     }
@@ -150,7 +150,8 @@ impl Run<'_> {
         }
     }
 
-    /// Divides both inputs. `store`: the first right rows; `refused`: the next ones.
+    /// Partitions both inputs into temporary files by the hashes of their keys. `store` has the right rows read so far, and
+    /// `refused` the next block, which did not fit.
     pub(super) async fn divide(
         &self,
         files: &Arc<TemporaryFiles>,

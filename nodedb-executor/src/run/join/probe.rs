@@ -23,7 +23,7 @@ use super::table::Table;
 use super::{JoinMode, size};
 use crate::run::error::wrap;
 
-/// What is known of a left row.
+/// The match status of a left row in a join.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) enum Found {
     #[default]
@@ -36,18 +36,18 @@ pub(super) enum Found {
 /// Steps without a batch after which the pairs found so far are emitted, however few: the reader may want no more.
 const STEPS_PER_BATCH: usize = 16;
 
-/// What a join needs everywhere.
+/// The context that all steps of a join share: its program, its emitter and its memory reservation.
 #[derive(Clone, Copy)]
 pub(super) struct Surroundings<'a> {
     pub program: &'a Program,
     pub emitter: &'a Emitter,
-    /// Charged with temporary buffers.
+    /// The memory reservation for temporary buffers.
     pub memory: &'a MemoryReservation,
 }
 
 impl Surroundings<'_> {
-    /// What a left block takes while its matches are looked for: itself, for each row its hash and
-    /// where its chain stands, and the lists of pairs.
+    /// Returns the bytes needed to probe with a left block: the block itself, a hash and a chain position for each row, and
+    /// the lists of pairs.
     pub(super) fn block_bytes(&self, block: &Block) -> usize {
         let rows = size::used(&block.rows.columns) + block.bytes_beside_rows();
         rows + block.rows.count * 32 + self.program.pairs_max * 32
@@ -58,10 +58,10 @@ pub(super) struct Probe<'a> {
     pub(super) around: Surroundings<'a>,
     pub(super) store: &'a Store,
     pub(super) table: Table,
-    /// For a mark join with comparisons, see [`super::exists`].
+    /// The hash table of the right rows that have a NULL operand, in a mark join with comparisons. See [`super::exists`].
     pub(super) with_null: Option<Table>,
     pub(super) all: Option<Table>,
-    /// For a join on a spatial predicate.
+    /// The shapes of the right rows, if the join has a spatial predicate.
     pub(super) shapes: Option<Shapes<'a>>,
     /// Whether each right row had a match, by block and position, where the mode asks for it.
     matched: Vec<Vec<bool>>,
@@ -97,8 +97,8 @@ impl<'a> Probe<'a> {
         })
     }
 
-    /// Finds and emits the pairs of a block's rows. `in_place`: with those rows between them that
-    /// have no match, where the mode shows them.
+    /// Finds the matches of a left block's rows and emits the joined rows. With `in_place`, unmatched left rows are emitted
+    /// between them, if the join mode returns such rows.
     pub(super) async fn pairs(
         &mut self,
         block: &Block,
@@ -272,8 +272,7 @@ impl<'a> Probe<'a> {
         }
     }
 
-    /// Emits pairs as output rows; `marks`: for each row of the left block, where the mode has a
-    /// mark.
+    /// Emits pairs as output rows. In a mark join, `found` provides the mark for each row of the left block.
     pub(super) async fn emit(
         &self,
         left: Option<&Block>,
@@ -320,7 +319,7 @@ impl<'a> Probe<'a> {
         Ok(())
     }
 
-    /// Emits the right rows that the mode shows by themselves, when the left input has ended.
+    /// Emits the right rows that the join mode returns without a left partner. It is called after the left input has ended.
     pub(super) async fn finish(&self) -> Result<()> {
         let wanted = match self.around.program.mode {
             JoinMode::RightSemi => true,

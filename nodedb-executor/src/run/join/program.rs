@@ -18,14 +18,16 @@ use super::emitter::WORK_PER_POLL;
 use super::spatial::{Spatial, Term, side_of};
 use super::{JoinKey, JoinMode, JoinSpec};
 
-/// Bounds of one step.
+/// The size limits of one step of a join.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
-    /// Rows of a block, pairs that are examined together, and rows of a batch that is emitted.
+    /// The maximum number of rows in a block, of pairs that are examined together, and of rows in an output batch.
     pub rows: usize,
-    /// Bytes of the same, unless a single row is larger.
+    /// The maximum bytes of a block, of the pairs that are examined together, and of an output batch. A single larger row
+    /// may exceed it.
     pub bytes: usize,
-    /// An input that does not fit into memory is divided into two to the power of this many parts.
+    /// The number of hash bits by which an input that does not fit into memory is partitioned. It gives `2^part_bits`
+    /// partitions.
     pub part_bits: u32,
 }
 
@@ -35,7 +37,7 @@ pub(super) const SIZES: Sizes = Sizes {
     part_bits: 4,
 };
 
-/// One of the two inputs.
+/// The left or the right input of a join.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Side {
     Left,
@@ -48,11 +50,11 @@ enum Kept {
     Computed(Expr),
 }
 
-/// The columns kept of an input.
+/// The columns of one input that the join needs.
 pub(super) struct Columns {
     kept: Vec<Kept>,
     pub schema: SchemaRef,
-    /// Work for a row, see [`super::emitter::Emitter::worked`].
+    /// The estimated work for one row, in the units of [`super::emitter::Emitter::worked`].
     pub cost: usize,
 }
 
@@ -107,10 +109,10 @@ pub(super) struct Comparison {
 }
 
 pub(super) struct Filter {
-    /// Over `columns`.
+    /// The filter condition. It refers to `columns` by position.
     pub expr: Expr,
     pub columns: Vec<Source>,
-    /// Work for a pair.
+    /// The estimated work of evaluating the filter for one pair of rows.
     pub cost: usize,
 }
 
@@ -121,13 +123,13 @@ pub(super) struct Program {
     pub right: Columns,
     pub keys: Vec<Key>,
     pub comparisons: Vec<Comparison>,
-    /// Tested before the filter, from which it was taken.
+    /// The spatial predicate that was extracted from the join's filter, if any. It is tested before the filter.
     pub spatial: Option<Spatial>,
     pub filter: Option<Filter>,
     pub output: Vec<Output>,
     pub schema: SchemaRef,
     pub sizes: Sizes,
-    /// Pairs that are examined in one step.
+    /// The maximum number of row pairs that are examined in one step.
     pub pairs_max: usize,
 }
 
@@ -218,7 +220,8 @@ impl Keepers<'_> {
 }
 
 impl Program {
-    /// `left`, `right`: the inputs' schemas; `schema`: the output's.
+    /// Builds the program of a join from its specification. `left` and `right` are the input schemas, and `schema` is the
+    /// output schema.
     pub(super) fn new(
         spec: JoinSpec,
         left: &Schema,
@@ -291,7 +294,7 @@ impl Program {
     }
 }
 
-/// Rows that are dealt with in one step when one takes `cost`.
+/// Returns how many rows to process in one step if each row takes `cost` units of work.
 pub(super) fn steps(cost: usize, sizes: Sizes) -> usize {
     (WORK_PER_POLL / cost.max(1)).clamp(sizes.rows.min(128), sizes.rows)
 }

@@ -18,7 +18,8 @@ use crate::run::row_file::RowFile;
 use crate::run::temporary::TemporaryFiles;
 
 impl Run<'_> {
-    /// `store`: the first right rows; `refused`: the next ones.
+    /// Joins in rounds: each round loads as many right rows as fit into memory, and rereads all left rows from a file.
+    /// `store` has the right rows read so far, and `refused` the next block, which did not fit.
     pub(super) async fn join_in_rounds(
         &self,
         files: &Arc<TemporaryFiles>,
@@ -116,7 +117,7 @@ impl Run<'_> {
         Ok(Arc::new(file))
     }
 
-    /// Reads the rows of a file, which have the kept columns of their input.
+    /// Opens a spill file as a join input. Its rows already have only the columns that the join needs.
     pub(super) fn read(&self, file: &Arc<RowFile>) -> Input<'_> {
         let (sizes, emitter) = (self.around.program.sizes, self.around.emitter);
         Input::new(file.stream(), None, sizes, emitter)

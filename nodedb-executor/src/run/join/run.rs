@@ -28,23 +28,23 @@ use crate::run::memory::is_exhausted;
 use crate::run::row_file::RowFile;
 use crate::run::temporary::TemporaryFiles;
 
-/// What a join may hold.
+/// The resources of a join: its memory reservations and its temporary files.
 pub(super) struct Means {
-    /// Charged with the right rows in memory.
+    /// The memory reservation for the stored right rows.
     pub store: MemoryReservation,
-    /// Charged with temporary buffers.
+    /// The memory reservation for temporary buffers.
     pub step: MemoryReservation,
-    /// For rows that do not fit into memory.
+    /// The temporary files to which rows are spilled if they do not fit into memory.
     pub files: Option<Arc<TemporaryFiles>>,
 }
 
-/// Two inputs that are joined: the whole ones, or parts of them.
+/// The two inputs of a join, or one pair of their spilled partitions.
 pub(super) struct Inputs<'a> {
     pub left: Input<'a>,
     /// The left rows, if they are in a file.
     pub left_file: Option<Arc<RowFile>>,
     pub right: Input<'a>,
-    /// How often they were divided.
+    /// The number of times that the inputs have been partitioned.
     pub depth: u32,
 }
 

@@ -27,21 +27,22 @@ use super::store::{Store, id, place};
 const TREE_ENTRIES_MAX: usize = 1 << 18;
 /// Smaller shapes are prepared for each pair, bytes.
 const KEPT_BYTES_MIN: usize = 64;
-/// Memory for each right row: its entries in a tree, and what holds its prepared shape.
+/// The memory for each right row of a spatial join, in bytes: its R-tree entries and the slot for its prepared shape.
 pub(super) const BYTES_PER_ROW: usize = 256;
-/// Work of looking up a row in a tree, and of testing a pair.
+/// The work units for one R-tree lookup, and for testing one pair of shapes.
 pub(super) const UNITS: usize = 20;
 /// The library multiplies the sides of boxes.
 const COORDINATE_MAX: f64 = 1e150;
 
-/// The arguments of a spatial predicate between the two sides of a join.
+/// A spatial predicate between the two sides of a join, with its arguments.
 pub(super) struct Term<'e> {
     pub predicate: Predicate,
-    /// Two shapes and perhaps a distance, each with the side that computes it.
+    /// The predicate's arguments: two shapes and an optional distance, each with the join side that computes it.
     pub arguments: Vec<(Side, &'e Expr)>,
 }
 
-/// The side whose columns an expression reads. `Some(None)`: it reads none.
+/// Returns the join side whose columns an expression reads, or `Some(None)` if it reads no column. Returns `None` if it
+/// reads both sides, is volatile or calls a routine.
 pub(super) fn side_of(e: &Expr, is_left: &dyn Fn(ColumnId) -> bool) -> Option<Option<Side>> {
     let columns = e.columns();
     match columns.iter().filter(|(id, _)| is_left(*id)).count() {
@@ -82,7 +83,7 @@ impl<'e> Term<'e> {
     }
 }
 
-/// Whether a join with this condition finds its pairs in a tree, for `EXPLAIN`.
+/// Whether a join with this condition finds its pairs through an R-tree. `EXPLAIN` uses it.
 pub(crate) fn uses_tree(on: &Expr, is_left: &dyn Fn(ColumnId) -> bool) -> bool {
     let is_key = |term: &Expr| match term {
         Expr::Compare(CompareOp::Eq, l, r) | Expr::Same(l, r) => {
@@ -95,11 +96,12 @@ pub(crate) fn uses_tree(on: &Expr, is_left: &dyn Fn(ColumnId) -> bool) -> bool {
     !terms.iter().any(is_key) && terms.iter().any(|term| Term::of(term, is_left).is_some())
 }
 
-/// A [`Term`] over kept columns.
+/// A spatial predicate ([`Term`]) whose arguments are resolved to the columns that the join keeps.
 pub(super) struct Spatial {
     pub predicate: Predicate,
     pub arguments: Vec<Source>,
-    /// The terms that are written before it. Pairs that do not meet them are not tested.
+    /// The terms of the join condition that precede the spatial predicate. The predicate is tested only on pairs that
+    /// satisfy them.
     pub guard: Option<Filter>,
 }
 
@@ -109,7 +111,7 @@ impl Spatial {
         self.arguments[usize::from(self.arguments[0].side != side)].at
     }
 
-    /// How many times larger than its bytes a prepared shape is.
+    /// The factor by which a prepared shape is larger than its encoded bytes.
     pub(super) fn growth(&self) -> usize {
         if self.predicate.is_geodetic { 10 } else { 4 }
     }
@@ -154,10 +156,10 @@ pub(super) struct Shapes<'a> {
     systems: Vec<(i32, u32)>,
 }
 
-/// How far the search for the rows of a left block has come.
+/// The progress of the R-tree search for the rows of a left block.
 #[derive(Default)]
 pub(super) struct Search {
-    /// All pairs of the rows before it have been given.
+    /// The current left row. All pairs of earlier rows have been returned.
     pub row: usize,
     /// Right rows that are still to be paired with it.
     pending: Vec<u32>,
@@ -225,7 +227,8 @@ impl<'a> Shapes<'a> {
         self.trees.is_some()
     }
 
-    /// Gives up to `most` further pairs whose boxes meet. Left rows that are not `is_open` get none.
+    /// Continues the search, and fills `pairs` with up to `most` pairs whose bounding boxes intersect. Left rows for which
+    /// `is_open` is false are skipped.
     pub(super) fn search(
         &self,
         block: &Block,
@@ -283,7 +286,8 @@ impl<'a> Shapes<'a> {
         Ok(())
     }
 
-    /// Keeps the pairs for which the predicate is true. `wants_one`: the first of each left row is enough.
+    /// Keeps the pairs for which the spatial predicate is true. With `wants_one`, the first match of each left row is
+    /// enough.
     pub(super) fn keep(&self, block: &Block, pairs: &mut Pairs, wants_one: bool) -> Result<()> {
         let predicate = self.spatial.predicate;
         let mut passed = vec![false; pairs.len()];

@@ -17,7 +17,7 @@ use super::{size, spatial, table};
 
 /// Bits of an id that say the row's position in its block.
 const PLACE_BITS: u32 = 13;
-/// The id of no row.
+/// A reserved id that means "no row".
 pub(super) const NONE: u32 = u32::MAX;
 const BLOCKS_MAX: usize = (NONE >> PLACE_BITS) as usize;
 
@@ -27,16 +27,17 @@ pub(super) fn id(block: usize, place: usize) -> u32 {
     (block as u32) << PLACE_BITS | place as u32
 }
 
-/// The block and the position in it.
+/// Splits the id of a stored right row into its block and its position in that block.
 pub(super) fn place(id: u32) -> (usize, usize) {
     let place = id & ((1 << PLACE_BITS) - 1);
     ((id >> PLACE_BITS) as usize, place as usize)
 }
 
 pub(super) struct Store {
-    /// Rows of each block.
+    /// The number of rows in each block.
     pub counts: Vec<usize>,
-    /// Every list below has a list for each column, which has an entry for each block.
+    /// The arrays of the right rows, indexed by column and then by block. `keys`, `operands` and `nulls` are indexed in the
+    /// same way.
     pub columns: Vec<Vec<ArrayRef>>,
     pub keys: Vec<Vec<Column>>,
     pub operands: Vec<Vec<Column>>,
@@ -85,7 +86,7 @@ impl Store {
         }
     }
 
-    /// Charges a block that is about to be kept.
+    /// Reserves memory for a block before it is stored.
     pub(super) fn reserve(&self, block: &Block) -> Result<()> {
         if self.counts.len() == BLOCKS_MAX {
             let what = "a join keeps too many rows in memory".to_owned();
@@ -116,7 +117,7 @@ impl Store {
         self.joinable.push(block.joinable);
     }
 
-    /// A value for each row, by block and position.
+    /// Creates a copy of `value` for each stored row, indexed by block and position.
     pub(super) async fn per_row<T: Copy>(&self, value: T, emitter: &Emitter) -> Vec<Vec<T>> {
         let mut values = Vec::with_capacity(self.counts.len());
         for rows in &self.counts {

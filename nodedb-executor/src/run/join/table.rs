@@ -10,7 +10,7 @@ use super::column::Column;
 use super::emitter::Emitter;
 use super::store::{NONE, Store, id, place};
 
-/// Most bytes for each row: a node, and up to two heads.
+/// The maximum memory of the hash table for each row, in bytes: one node and up to two chain heads.
 pub(super) const BYTES_PER_ROW: usize = size_of::<Node>() + 2 * size_of::<Head>();
 
 const HEADS_PER_PIECE_BITS: u32 = 15;
@@ -37,7 +37,7 @@ pub(super) struct Table {
     nodes: Vec<Vec<Node>>,
 }
 
-/// Which rows of a block are in a table.
+/// A predicate that selects the rows to include in a hash table, given their block and position.
 pub(super) trait Members: Fn(usize, usize) -> bool + Send + Sync {}
 impl<F: Fn(usize, usize) -> bool + Send + Sync> Members for F {}
 
@@ -46,7 +46,7 @@ fn bit(hash: u64) -> u32 {
 }
 
 impl Table {
-    /// Over the rows, given by block and position, that are `members`, by some columns of the store.
+    /// Builds a hash table on `columns` over the stored rows that `members` selects by block and position.
     pub(super) async fn new(
         store: &Store,
         columns: &[&Vec<Column>],
@@ -127,7 +127,7 @@ impl Table {
         &mut self.heads[piece][at]
     }
 
-    /// The first row that may have this hash.
+    /// Returns the id of the first row in the chain for `hash`, or [`NONE`] if no row can have that hash.
     pub(super) fn first(&self, hash: u64) -> u32 {
         let (piece, at) = self.chain(hash);
         let head = self.heads[piece][at];
@@ -142,8 +142,8 @@ impl Table {
         self.nodes[block][row]
     }
 
-    /// Takes rows out of the chain of `hash`: those after `previous`, or from its beginning, up to
-    /// `next`.
+    /// Unlinks the rows between `previous` and `next` from the chain for `hash`. If `previous` is [`NONE`], `next` becomes
+    /// the first row of the chain.
     pub(super) fn skip(&mut self, hash: u64, previous: u32, next: u32) {
         if previous == NONE {
             self.head_mut(hash).first = next;

@@ -106,7 +106,7 @@ impl Physical {
         Ok(built)
     }
 
-    /// The same rows, which give the filters their keys.
+    /// Passes through the rows of one side of a join, and collects their keys for the runtime filters.
     fn watched(&self, side: &Built, handed: Handed) -> Input {
         let watch = |rows, (filter, key): (KeyFilter, ColumnId)| match side
             .columns

@@ -34,7 +34,8 @@ impl Built {
 }
 
 impl Physical {
-    /// The operator of a join that must not wait for the end of a walk. `None` for any other join.
+    /// Builds the operator for an inner join with a graph walk, which must not wait for the walk to end. Returns `None` for
+    /// any other join.
     pub(super) fn after_walk(
         &mut self,
         rel: &Rel,

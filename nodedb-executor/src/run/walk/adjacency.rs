@@ -54,11 +54,11 @@ struct Keys {
     chunks: Vec<Vec<ArrayRef>>,
 }
 
-/// What is kept of an edge beside its target, if the walk needs more.
+/// The data of an edge other than its target. It is stored only if the walk needs it.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Detail {
     pub cost: f64,
-    /// The same for both directions of an edge.
+    /// A number that identifies the edge. It is the same for both directions of the edge.
     identity: u32,
     /// Its place in [`Adjacency::batches`].
     batch: u32,
@@ -134,7 +134,7 @@ impl<'a> Adjacency<'a> {
         self.vertices[vertex as usize].edges[self.list(side)].start != UNREAD
     }
 
-    /// The edges of a vertex that is loaded.
+    /// Returns the range of a vertex's edges for one side of the search. The edges must have been loaded.
     pub(super) fn edges(&self, side: usize, vertex: u32) -> Range<u32> {
         let Edges { start, count } = self.vertices[vertex as usize].edges[self.list(side)];
         start..start + count
@@ -144,12 +144,12 @@ impl<'a> Adjacency<'a> {
         self.targets[edge as usize]
     }
 
-    /// 0 if the pattern has no `COST`.
+    /// Returns the cost of an edge, or 0 if the pattern has no `COST`.
     pub(super) fn cost(&self, edge: u32) -> f64 {
         self.details.get(edge as usize).map_or(0.0, |d| d.cost)
     }
 
-    /// A small number that is the same for both directions of an edge.
+    /// Returns a small number that identifies an edge. It is the same for both directions of the edge.
     pub(super) fn identity(&self, edge: u32) -> u32 {
         match self.edge_keys.is_empty() {
             true => edge,
@@ -157,7 +157,8 @@ impl<'a> Adjacency<'a> {
         }
     }
 
-    /// Where an element of an array is, for an edge that the search of a side has followed.
+    /// Returns the column and the row of the value that an edge contributes to the output array number `array`. `side` is
+    /// the search that followed the edge.
     pub(super) fn element(&self, array: usize, side: usize, edge: u32) -> (&ArrayRef, usize) {
         let detail = &self.details[edge as usize];
         let (read, batch) = &self.batches[detail.batch as usize];
@@ -168,7 +169,8 @@ impl<'a> Adjacency<'a> {
         )
     }
 
-    /// One column of the keys of vertices, which are of one table. There is at least one.
+    /// Builds an array with one key column of `vertices`. The list must not be empty, and all vertices must be from one
+    /// table.
     pub(super) fn key_column(&self, vertices: &[u32], column: usize) -> Result<ArrayRef> {
         let places = vertices.iter().map(|v| &self.vertices[*v as usize]);
         let places = places.map(|vertex| (vertex.chunk as usize, vertex.row as usize));
@@ -182,7 +184,7 @@ impl<'a> Adjacency<'a> {
         Ok(interleave(&arrays, &places)?)
     }
 
-    /// The numbers of vertices that were read from their table.
+    /// Registers vertices that were read from their table, marks them as visible, and returns their numbers.
     pub(super) fn add_visible(&mut self, table: usize, keys: &[ArrayRef]) -> Result<Vec<u32>> {
         let numbers = self.add(table, keys, |_| true)?;
         self.mark_visible(&numbers);
@@ -277,7 +279,7 @@ impl<'a> Adjacency<'a> {
         Ok(())
     }
 
-    /// Reads the edges of vertices that are not loaded: one hop.
+    /// Loads the edges of those `vertices` whose edges are not loaded yet. This is one hop of the walk.
     pub(super) async fn load(&mut self, side: usize, mut vertices: Vec<u32>) -> Result<()> {
         let (plan, list) = (self.plan, self.list(side));
         vertices.retain(|vertex| {

@@ -39,8 +39,8 @@ impl KeyMap {
         })
     }
 
-    /// The number of each row's key, or [`NONE`] if it has a NULL. `unknown` gets the row of a key without a number. It
-    /// returns a new number, or [`NONE`] to leave the key out.
+    /// Returns the number of each row's key, or [`NONE`] for a key that contains a NULL. For a key that has no number yet,
+    /// it calls `unknown` with the row. That returns a new number, or [`NONE`] to leave the key out.
     pub(super) fn numbers(
         &mut self,
         keys: &[ArrayRef],
@@ -97,7 +97,7 @@ impl KeyMap {
     }
 }
 
-/// Random, so that a user cannot choose keys that collide. No result depends on it.
+/// A random hash seed, so that a user cannot choose keys that collide. No result depends on it.
 pub(super) struct Seed(u64);
 
 impl Default for Seed {
@@ -114,7 +114,8 @@ impl BuildHasher for Seed {
     }
 }
 
-/// One multiplication for an integer. The standard hasher would be most of the work for an edge.
+/// A fast hasher that needs one multiplication per integer. The standard hasher would dominate the cost of processing an
+/// edge.
 pub(super) struct KeyHasher(u64);
 
 impl Hasher for KeyHasher {

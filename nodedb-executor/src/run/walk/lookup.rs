@@ -26,7 +26,7 @@ pub(in crate::run) struct LookupJoin {
     pub chunk: Arc<Working>,
     /// The filters of the table's scan, each with the column of `paths` that has its keys.
     pub filters: Vec<(KeyFilter, usize)>,
-    /// Chunks begin small.
+    /// Whether the first chunks are kept small, because a `LIMIT` may stop the walk early.
     pub is_limited: bool,
     pub account: Arc<MemoryAccount>,
 }

@@ -51,12 +51,12 @@ const GROUP_MAX: usize = 4096;
 /// With no more targets than this, each one is searched for from both ends.
 const TWO_SIDED_TARGETS_MAX: usize = 4;
 
-/// A subplan that is run for sets of keys. It may give rows with other keys, too.
+/// A subplan that is run repeatedly to read the rows for a set of keys. It may also return rows with other keys.
 pub(super) struct KeyedRead {
     pub rows: Input,
-    /// One for each column of the key.
+    /// The runtime filters that pass the keys to the subplan, one for each key column.
     pub filters: Vec<KeyFilter>,
-    /// The positions of these columns.
+    /// The positions of the key columns in the subplan's rows.
     pub key: Vec<usize>,
 }
 
@@ -65,33 +65,37 @@ pub(super) struct EdgeRead {
     pub read: KeyedRead,
     pub table: usize,
     pub is_from_destination: bool,
-    /// The vertex tables that it leads from and to.
+    /// The vertex tables that the edges lead from and to.
     pub tables: [usize; 2],
     pub to: Vec<usize>,
-    /// Empty unless edges must be told apart.
+    /// The positions of the edge's key columns. Empty unless the walk must tell edges apart.
     pub key: Vec<usize>,
     pub cost: Option<usize>,
-    /// See [`nodedb_expr::rel::walk::EdgeTable::elements`]; only those that are shown.
+    /// The positions of the columns that supply the elements of the walk's arrays, only for the arrays that are output. See
+    /// [`nodedb_expr::rel::walk::EdgeTable::elements`].
     pub elements: Vec<[usize; 2]>,
 }
 
-/// What a walk does. Side 0 is the search from the left end of the pattern, side 1 that from the right end.
+/// The execution plan of a walk. Side 0 is the search from the left end of the pattern, and side 1 is the search from the
+/// right end.
 pub(super) struct WalkPlan {
     pub mode: PathMode,
     pub selector: Option<Selector>,
     pub min: u32,
-    /// `u32::MAX` if there is no bound.
+    /// The maximum number of edges in a path, or `u32::MAX` if there is no bound.
     pub max: u32,
-    /// Both sides use the reads of side 0.
+    /// Whether the walk ignores the direction of edges. Both sides of the search then use the edge reads of side 0.
     pub is_undirected: bool,
     pub reads: [Vec<EdgeRead>; 2],
-    /// For each vertex table, the types of its key and the read of its visible keys, if they must be checked.
+    /// For each vertex table: the types of its key, and the subplan that reads its visible keys if vertices must be
+    /// checked.
     pub vertices: Vec<(Vec<DataType>, Option<KeyedRead>)>,
     /// For each edge table, the types of its key. Empty unless edges must be told apart.
     pub edge_keys: Vec<Vec<DataType>>,
-    /// The vertex table of each end.
+    /// The vertex table at each end of the pattern.
     pub ends: [usize; 2],
-    /// Rows with the key of one end or of both, and the positions of these keys.
+    /// The subplans that supply the keys to start from, for one end or for both, each with the positions of its key
+    /// columns.
     pub seeds: Vec<(Input, [Vec<usize>; 2])>,
     pub shown: Vec<Shown>,
     pub schema: SchemaRef,

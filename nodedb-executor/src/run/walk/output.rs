@@ -17,7 +17,7 @@ use crate::run::error::wrap;
 const ROWS_MAX: usize = 8192;
 const STEPS_MAX: usize = 16 * 1024;
 
-/// A column of a walk.
+/// An output column of a walk.
 #[derive(Clone, Copy)]
 pub(in crate::run) enum Shown {
     Key {
@@ -76,7 +76,7 @@ impl Paths {
         self.lengths.len() >= ROWS_MAX || self.steps.len() >= STEPS_MAX
     }
 
-    /// The paths so far, if there are any.
+    /// Removes the paths collected so far and returns them as a batch, or `None` if there are none.
     pub(super) fn take(
         &mut self,
         plan: &WalkPlan,

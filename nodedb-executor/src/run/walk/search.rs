@@ -173,7 +173,8 @@ impl Walker<'_> {
         Ok(())
     }
 
-    /// Finds the best paths from one vertex. They must not be able to break the path mode, except by being cycles.
+    /// Finds the best paths from `source`. It may be used only if a best path cannot violate the path mode, except by being
+    /// a cycle.
     pub(super) async fn search_best(
         &mut self,
         side: usize,

@@ -21,11 +21,11 @@ pub(super) trait Accumulator: Send {
     /// The work for a row, in units of about 10 ns.
     const WORK: usize;
 
-    /// Up to this many rows are added one by one from the first to the last. States of more rows may be
-    /// merged.
+    /// The number of rows up to which a frame is aggregated row by row, in order. Larger frames may be computed by merging
+    /// states.
     const ROWS_IN_ORDER: usize = 0;
 
-    /// Whether results are copied from the input. States refer to rows then.
+    /// Whether results are copied from input rows. If so, states hold references to rows.
     const PICKS_ROWS: bool = false;
 
     /// Whether a state refers to a row of a block.
@@ -48,7 +48,7 @@ pub(super) trait Accumulator: Send {
 
     fn result(&self, state: &Self::State) -> Result<Outcome>;
 
-    /// The work for a result.
+    /// The work of computing a result from a state, in units of about 10 ns.
     fn result_work(&self, _: &Self::State) -> usize {
         0
     }
@@ -59,7 +59,7 @@ pub(super) trait Accumulator: Send {
     }
 }
 
-/// The column of the input in the block of a row.
+/// Returns the array of an input column in the block that contains `location`.
 pub(super) fn array<'a>(
     partition: &Partition<'a>,
     location: Location,
@@ -127,7 +127,7 @@ fn framed<A: Accumulator + 'static>(call: &Call, accumulator: A) -> Box<dyn Func
     }
 }
 
-/// The function for an aggregate.
+/// Creates the window function that computes an aggregate call over frames.
 pub(super) fn of(call: &Call, aggregate: &AggregateCall) -> Result<Box<dyn Function>> {
     let columns = call.arguments.iter().filter_map(|argument| match argument {
         Argument::Column(at) => Some(*at),

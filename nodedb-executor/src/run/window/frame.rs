@@ -78,7 +78,7 @@ impl Frames {
         }
     }
 
-    /// Which rows must be known to find the frame of a row.
+    /// Returns how far ahead of a row the input must be read to find that row's frame.
     pub(super) fn needs(&self) -> Needs {
         let [start, end] = &self.ends;
         let has_distance = matches!(start.bound, Bound::Preceding(_) | Bound::Following(_));

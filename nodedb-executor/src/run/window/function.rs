@@ -14,14 +14,14 @@ use super::program::{Argument, Call};
 use super::store::{Block, Partition};
 use crate::run::error::wrap;
 
-/// The work of one step, in units of about 10 ns.
+/// The work budget of one step, in units of about 10 ns.
 pub(super) struct Work {
     pub done: usize,
     pub limit: usize,
 }
 
 impl Work {
-    /// Counts some work. Returns false if the step must end before it.
+    /// Counts `units` of work. Returns false without counting them if the step's budget is already used up.
     pub(super) fn take(&mut self, units: usize) -> bool {
         let has_room = self.done < self.limit;
         if has_room {
@@ -31,12 +31,12 @@ impl Work {
     }
 }
 
-/// Which rows behind a row a function must know to compute its result.
+/// Describes how far ahead of a row a window function must read to compute that row's result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Needs {
-    /// This many rows, or those up to the end of the partition.
+    /// The number of following rows that the function needs, limited by the end of the partition.
     pub rows: usize,
-    /// Whether it needs the row's peers.
+    /// Whether the function needs all peers of the current row.
     pub peers: bool,
 }
 
@@ -63,7 +63,8 @@ pub(super) trait Function: Send {
         false
     }
 
-    /// Whether it may read a block of the partition again. It has the results for all rows of the block.
+    /// Whether the function may read `block` again. It is asked only after the results for all rows of the block are
+    /// computed.
     fn reads(&self, _: &Block) -> bool {
         false
     }
@@ -71,7 +72,8 @@ pub(super) trait Function: Send {
     /// Starts another partition.
     fn begin(&mut self, partition: &Partition) -> Result<()>;
 
-    /// The result for a row. `None` if the step has done enough; the next one asks for the same row.
+    /// Computes the result for a row. Returns `None` if the step's work budget is used up; the next step then asks for the
+    /// same row again.
     fn row(
         &mut self,
         partition: &Partition,
@@ -84,7 +86,7 @@ pub(super) trait Function: Send {
         0
     }
 
-    /// Computes results until the step has done enough. Returns the first row without a result.
+    /// Computes the results for `rows` until the step's work budget is used up. Returns the first row without a result.
     fn advance(
         &mut self,
         partition: &Partition,
@@ -108,7 +110,7 @@ pub(super) trait Function: Send {
 /// The work for a result.
 const ROW_WORK: usize = 5;
 
-/// The function of a call.
+/// Creates the implementation of a window function call.
 pub(super) fn of(call: &Call) -> Result<Box<dyn Function>> {
     let frames = || Frames::new(&call.frame);
     Ok(match call.kind {

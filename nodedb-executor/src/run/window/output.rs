@@ -17,9 +17,9 @@ use crate::run::size;
 #[derive(Clone, Debug)]
 pub(super) enum Outcome {
     Value(Value),
-    /// The value of a row in a column of the input.
+    /// The result is the input value at this row location and column.
     Of(Location, usize),
-    /// The same result as for the previous row of the partition.
+    /// The result equals that of the previous row of the partition.
     Same,
 }
 
@@ -60,7 +60,7 @@ fn too_long() -> DataFusionError {
 }
 
 impl Output {
-    /// `picks`: whether results are copied from the input.
+    /// Creates an empty collector for the results of one call. `picks` says whether the results are copied from input rows.
     pub(super) fn new(data_type: DataType, picks: bool) -> Output {
         let form = match picks {
             false => Form::Built(BatchBuilder::new(&[(String::new(), data_type)])),
@@ -131,7 +131,7 @@ impl Output {
         Ok(())
     }
 
-    /// Ends the array of a block.
+    /// Finishes the array with the results for the current block.
     pub(super) fn end_array(&mut self, rows: &Store) -> Result<()> {
         let array = match &mut self.form {
             Form::Built(builder) => builder.finish().map_err(wrap)?.column(0).clone(),
@@ -151,7 +151,7 @@ impl Output {
         Ok(())
     }
 
-    /// Whether results will be copied from a block.
+    /// Whether results will still be copied from the block with this number.
     pub(super) fn reads(&self, number: usize) -> bool {
         let is_last = matches!(&self.last, Outcome::Of(location, _) if location.block == number);
         is_last || matches!(&self.form, Form::Picked { blocks, .. } if blocks.contains(&number))

@@ -34,9 +34,9 @@ pub(super) enum Argument {
 /// The offset of a frame bound. It is the same for all rows of a partition.
 #[derive(Clone, Debug)]
 pub(super) enum Distance {
-    /// The expression refers to no column.
+    /// An offset expression that refers to no column.
     Fixed(Expr),
-    /// A column of the input.
+    /// An offset that is read from this column of the input.
     Column(usize, DataType),
 }
 
@@ -52,7 +52,7 @@ pub(super) enum Bound {
 /// The ORDER BY column of a RANGE frame with offsets.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RangeKey {
-    /// Its position in [`Program::keys`].
+    /// The position of the `ORDER BY` column in [`Program::keys`].
     pub key: usize,
     pub data_type: DataType,
     pub options: SortOptions,
@@ -70,27 +70,27 @@ pub(super) struct FrameSpec {
 pub(super) struct Call {
     pub kind: WindowKind,
     pub arguments: Vec<Argument>,
-    /// The Boolean column that has the condition of FILTER.
+    /// The position of the Boolean input column that holds the `FILTER` condition, if there is one.
     pub filter: Option<usize>,
     pub frame: FrameSpec,
     /// For `min` and `max`: the position of the argument in [`Program::keys`].
     pub compared: Option<usize>,
     pub returns: DataType,
-    /// Set for aggregates.
+    /// The aggregate call, if the window function is an aggregate.
     pub aggregate: Option<AggregateCall>,
 }
 
 pub(super) struct Program {
     /// The most rows that a block has.
     pub block_rows: usize,
-    /// How many columns of the input the output has.
+    /// The number of input columns that are passed on to the output.
     pub width: usize,
     /// The schema of the output.
     pub schema: SchemaRef,
     pub keys: Vec<Key>,
-    /// The first keys, which functions read. The others only delimit partitions and peers.
+    /// The number of leading `keys` that window functions read. The other keys only delimit partitions and peer groups.
     pub kept: usize,
-    /// Positions in `keys`.
+    /// The positions of the `PARTITION BY` columns in `keys`.
     pub partition: Vec<usize>,
     pub order: Vec<usize>,
     pub calls: Vec<Call>,
@@ -111,7 +111,7 @@ pub(super) fn form_of_key(e: &Expr) -> Form {
 }
 
 impl Collector {
-    /// The position of a key.
+    /// Returns the position of an expression among the keys, and adds it if it is new.
     pub(super) fn key(&mut self, e: &Expr) -> usize {
         let key = Key {
             at: self.cells.location(e, form_of_key(e)),

@@ -28,7 +28,8 @@ pub(super) enum Limit {
     Null,
 }
 
-/// The key of a row plus an offset, or minus it if `backwards`. The offset is not negative.
+/// Computes the bound of a `RANGE` frame: the key of row `at` plus `distance`, or minus it if `backwards`. `distance` must
+/// not be negative.
 pub(super) fn limit(
     keys: &Column,
     at: usize,
@@ -93,7 +94,8 @@ pub(super) fn limit(
 }
 
 impl Limit {
-    /// Whether a row is at or after the start of the frame, or after its end.
+    /// Whether row `at` has reached this frame bound. For a start bound the row must be at or after it, and for an end
+    /// bound after it.
     pub(super) fn is_reached(
         &self,
         key: &Keyed,

@@ -56,7 +56,8 @@ impl<S: Clone> Sliding<S> {
         self.restart(accumulator.empty(), partition.start);
     }
 
-    /// Moves to another range. Returns false if the step has done enough; the next one continues.
+    /// Slides the aggregate forward to the range `rows`. Returns false if the step's work budget is used up; the next step
+    /// then continues.
     pub(super) fn advance<A: Accumulator<State = S>>(
         &mut self,
         accumulator: &A,

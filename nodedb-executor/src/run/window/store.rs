@@ -13,7 +13,7 @@ use super::program::Key;
 use crate::run::column::Column;
 use crate::run::size;
 
-/// The values of a [`Key`] in a block.
+/// The values of one [`Key`] column for the rows of a block.
 #[derive(Clone)]
 pub(super) struct Keyed {
     pub column: Column,
@@ -42,17 +42,17 @@ impl Keyed {
     }
 }
 
-/// Consecutive rows.
+/// A block of consecutive input rows of a window operator.
 pub(super) struct Block {
-    /// Blocks are numbered from the first one that the operator read.
+    /// The number of the block, counted from the first block that the operator read.
     pub number: usize,
     /// The number of the first row.
     pub start: usize,
     pub count: usize,
     pub columns: Vec<ArrayRef>,
-    /// The first [`Program::kept`] keys.
+    /// The values of the key columns that window functions read, which are the first [`Program::kept`] keys.
     pub keys: Vec<Keyed>,
-    /// The memory that it uses.
+    /// The memory that the block uses, in bytes.
     pub bytes: usize,
 }
 
@@ -73,7 +73,7 @@ fn bytes(columns: &[ArrayRef], keys: &[Keyed]) -> usize {
 /// The position of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Location {
-    /// The number of its block.
+    /// The number of the block that contains the row.
     pub block: usize,
     pub at: usize,
 }
@@ -85,7 +85,7 @@ pub(super) struct Store {
     gone: usize,
     /// The number of blocks that were emitted.
     emitted: usize,
-    /// Those of them that are not empty.
+    /// The numbers of the blocks that were emitted but not yet emptied.
     kept: Vec<usize>,
 }
 
@@ -142,7 +142,7 @@ impl Store {
         bytes
     }
 
-    /// Panics if the block was removed.
+    /// Returns the block with this number. Panics if it was removed.
     pub(super) fn block(&self, number: usize) -> &Block {
         &self.blocks[number - self.gone]
     }
@@ -153,7 +153,8 @@ impl Store {
         block.start..block.end()
     }
 
-    /// The position of a row. `near`: the block that the caller found last. The search starts there.
+    /// Finds the block and position of a row. The search starts at the block `near`, which should be the block that the
+    /// caller found last.
     pub(super) fn location(&self, row: usize, near: &mut usize) -> Location {
         let has = |number: usize| {
             let block = number.checked_sub(self.gone);
@@ -223,12 +224,13 @@ pub(super) struct Partition<'a> {
     pub rows: &'a Store,
     pub groups: &'a Groups,
     pub start: usize,
-    /// The row after its last one. If the partition is not complete: after the last one that was read.
+    /// The number of the row after the partition's last row. While the partition is incomplete, it is the row after the
+    /// last one read.
     pub end: usize,
 }
 
 impl Partition<'_> {
-    /// The rows of a group.
+    /// Returns the rows of a peer group.
     pub(super) fn group(&self, group: usize) -> Range<usize> {
         let start = self.groups.start(group).unwrap_or(self.end);
         start

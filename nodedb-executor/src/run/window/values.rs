@@ -16,7 +16,7 @@ use super::store::{Block, Location, Partition};
 use crate::run::collect::Collected;
 use crate::run::error::wrap;
 
-/// `min` and `max`. Of equal values the last one is the result.
+/// The accumulator of `min` and `max`. Among equal values, the last one is the result.
 pub(super) struct Extreme {
     column: usize,
     /// Position of the key by which values are compared.
@@ -166,7 +166,7 @@ pub(super) struct Bits {
     pub combine: fn(i64, i64) -> i64,
 }
 
-/// The result so far, in the type of the argument.
+/// The running result of a bitwise aggregate, in the type of its argument.
 #[derive(Clone)]
 pub(super) struct Combined(Value);
 

@@ -11,7 +11,7 @@ use nodedb_bridge::plan::SharedSet;
 use crate::expr::rel::Scan;
 use crate::expr::{ColumnId, Expr};
 
-/// The sets of one execution.
+/// The row sets that copies of a scan share during one execution.
 #[derive(Clone, Default)]
 pub struct SharedSets(Arc<Mutex<Vec<Known>>>);
 
@@ -47,13 +47,13 @@ pub fn shared_set(scan: &Scan, conjuncts: &[Expr]) -> Option<SharedSet> {
     Some(set)
 }
 
-/// What the binder knows about the copies of a scan.
+/// The binder's hints about a scan that it copies for fusion or facets.
 #[derive(Clone, Debug, Default)]
 pub struct ScanHints {
-    /// The statement has other copies of the scan.
+    /// Whether the statement has other copies of the scan.
     pub is_copied: bool,
-    /// See [`nodedb_bridge::plan::Hints::is_scored_only`]. It holds for a ranking with a limit.
+    /// The hint [`nodedb_bridge::plan::Hints::is_scored_only`]. It applies if the scan is a ranking with a limit.
     pub is_scored_only: bool,
-    /// Set for one execution of a copied scan.
+    /// The row sets that the copies of the scan share. They are set for each execution of a copied scan.
     pub sets: Option<SharedSets>,
 }

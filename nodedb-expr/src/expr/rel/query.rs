@@ -7,7 +7,7 @@ use crate::catalog::{ColumnSource, ResultColumn};
 use crate::expr::{ColumnId, Expr};
 use crate::oid::table_oid;
 
-/// A query and the columns it shows.
+/// A bound query with its result columns.
 #[derive(Clone, Debug)]
 pub struct Query {
     pub rel: Rel,
@@ -42,7 +42,7 @@ pub fn row_count(e: &Expr, what: &str) -> Result<Option<u64>> {
 }
 
 impl Rel {
-    /// The column of a table that one of its columns is, unchanged.
+    /// Returns the table column that the output column `id` passes on unchanged, if there is one.
     pub fn source_of(&self, id: ColumnId) -> Option<ColumnSource> {
         match self {
             Rel::Scan(scan) => Some(ColumnSource {

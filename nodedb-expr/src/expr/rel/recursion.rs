@@ -3,8 +3,8 @@
 use super::Rel;
 use crate::expr::Expr;
 
-/// Whether a part reads the rows of a recursion that is not its own, and so has a value only
-/// within it.
+/// Whether `rel` reads the working table of an enclosing recursive query, and so can be evaluated only inside that query.
+/// `own` names the recursive queries that do not count as enclosing.
 pub fn is_in_recursion(rel: &mut Rel, own: &mut Vec<String>) -> bool {
     match rel {
         Rel::Working { name, .. } => !own.contains(name),

@@ -17,43 +17,44 @@ pub struct Walk {
     pub direction: Direction,
     pub mode: PathMode,
     pub selector: Option<Selector>,
-    /// The least and the most edges of a path, as `bigint`. Both are constants when the plan runs.
+    /// The minimum number of edges in a path, as a `bigint`. Like `max`, it is a constant when the plan runs.
     pub min: Expr,
     pub max: Option<Expr>,
     /// The left and the right vertex of the pattern.
     pub ends: [WalkEnd; 2],
     pub vertices: Vec<VertexTable>,
     pub edges: Vec<EdgeTable>,
-    /// Empty until the planner has chosen them.
+    /// The subplans that supply the keys to start from. The list is empty until the planner has chosen them.
     pub seeds: Vec<Seed>,
-    /// The number of edges, an `integer`.
+    /// The output column with the number of edges of a path, an `integer`.
     pub length: ColumnId,
-    /// The sum of their costs, a `double precision`.
+    /// The output column with the total cost of a path's edges, a `double precision`.
     pub cost: ColumnId,
     /// Arrays with one element for each edge, from left to right.
     pub arrays: Vec<(ColumnId, DataType)>,
-    /// The operators above give the same result however often a row comes.
+    /// Whether duplicate rows make no difference to the operators above the walk.
     pub is_set: bool,
 }
 
 #[derive(Clone, Debug)]
 pub struct WalkEnd {
-    /// Its variable, for `EXPLAIN`. It may be empty.
+    /// The pattern variable of this end, for `EXPLAIN`. It may be empty.
     pub name: String,
-    /// A position in [`Walk::vertices`].
+    /// The position of this end's vertex table in [`Walk::vertices`].
     pub table: usize,
-    /// The columns in which the walk gives the key.
+    /// The output columns in which the walk returns the key of this end's vertex.
     pub columns: Vec<(ColumnId, DataType)>,
-    /// The key in the rows that the walk is joined with, cast to the types of `columns`.
+    /// The expressions of the vertex key in the rows that the walk is joined with, cast to the types of `columns`.
     pub key: Vec<Expr>,
 }
 
 #[derive(Clone, Debug)]
 pub struct VertexTable {
     pub key_types: Vec<DataType>,
-    /// The keys of its visible rows. The planner removes it if every edge is known to lead to such a row.
+    /// The subplan that returns the keys of the table's visible rows. The planner removes it if every edge is known to lead
+    /// to a visible row.
     pub visible: Option<Rel>,
-    /// It has no row policy, and all edges that lead to it have a foreign key.
+    /// Whether the table has no row policy and all edges that lead to it have a foreign key.
     pub has_foreign_keys: bool,
 }
 
@@ -61,24 +62,28 @@ pub struct VertexTable {
 #[derive(Clone, Debug)]
 pub struct EdgeTable {
     pub rel: Rel,
-    /// The source and the destination: a position in [`Walk::vertices`], and the key.
+    /// The source and the destination of the edges. Each has the position of its table in [`Walk::vertices`], and its key
+    /// columns.
     pub ends: [(usize, Vec<ColumnId>); 2],
     pub key: Vec<ColumnId>,
     pub cost: Option<ColumnId>,
-    /// For each of [`Walk::arrays`], its element where a path enters the edge at its source, and at its destination.
+    /// For each of [`Walk::arrays`], the two columns that supply an edge's element. The first applies if a path enters the
+    /// edge at its source, and the second if at its destination.
     pub elements: Vec<[ColumnId; 2]>,
 }
 
-/// The keys that one end can have, or the pairs of keys that both can have. It may hold more than are needed.
+/// A subplan that supplies the candidate keys for one end of a walk, or the candidate pairs of keys for both ends. It may
+/// return more than are needed.
 #[derive(Clone, Debug)]
 pub struct Seed {
     pub rel: Rel,
-    /// For each end, columns of `rel`, or none.
+    /// For each end of the walk, the columns of `rel` that hold its key. The list is empty for an end that this seed does
+    /// not cover.
     pub keys: [Vec<ColumnId>; 2],
 }
 
 impl Walk {
-    /// The seeds, the edge tables, then the vertex tables that are checked.
+    /// Returns the walk's inputs: the seeds, the edge tables, and then the vertex tables whose visibility is checked.
     pub(super) fn inputs(&self) -> Vec<&Rel> {
         let seeds = self.seeds.iter().map(|seed| &seed.rel);
         let edges = self.edges.iter().map(|table| &table.rel);
@@ -99,7 +104,8 @@ impl Walk {
         ends.chain(sums).chain(self.arrays.clone()).collect()
     }
 
-    /// The columns that are read of an edge table. With only its two keys, an index alone gives them.
+    /// Returns the columns that must be read from an edge table. If these are only the source and destination keys, an
+    /// index alone can supply them.
     pub fn edge_columns(
         &self,
         table: &EdgeTable,
@@ -118,7 +124,7 @@ impl Walk {
             .collect()
     }
 
-    /// What each input must give so that the walk gives `wanted`.
+    /// Returns the columns that each input must supply for the walk to produce the columns `wanted`.
     pub fn wanted_of_inputs(&self, wanted: &BTreeSet<ColumnId>) -> Vec<BTreeSet<ColumnId>> {
         let all = |rel: &Rel| rel.columns().into_iter().map(|(id, _)| id).collect();
         let seeds = self.seeds.iter().map(|seed| all(&seed.rel));
@@ -135,8 +141,8 @@ impl Walk {
         self.mode == PathMode::Trail && self.direction == Direction::Any
     }
 
-    /// The selector that gives the wanted columns. Where neither the paths nor their number matter, one path for each
-    /// pair of ends is enough, and a breadth-first search finds it.
+    /// Returns the path selector to run with, given the columns that are needed. If neither the paths nor their number
+    /// matter, one path for each pair of ends is enough, and a breadth-first search finds it.
     pub fn selector_for(&self, is_wanted: impl Fn(&ColumnId) -> bool) -> Option<Selector> {
         let is_one_enough = self.is_set && !self.arrays.iter().any(|(id, _)| is_wanted(id));
         match self.selector {
@@ -152,7 +158,7 @@ impl Rel {
         matches!(self, Rel::Walk(_)) || self.inputs().into_iter().any(Rel::has_walk)
     }
 
-    /// The first walk below filters, projections and inner joins that passes a test.
+    /// Returns the first walk that passes `test`. The search descends only through filters, projections and inner joins.
     pub fn joined_walk(&self, test: &dyn Fn(&Walk) -> bool) -> Option<&Walk> {
         match self {
             Rel::Walk(walk) => test(walk).then_some(walk),
@@ -166,7 +172,8 @@ impl Rel {
         }
     }
 
-    /// Sets [`Walk::is_set`] in the tree. `is_set`: it does not matter how often a row of this relation comes.
+    /// Sets [`Walk::is_set`] on the walks in the tree. `is_set` says whether duplicate rows of this relation make no
+    /// difference.
     pub fn mark_walks(&mut self, is_set: bool) {
         let ignores_copies = |call: &AggregateCall| {
             call.distinct || matches!(call.kind, AggregateKind::Min | AggregateKind::Max)

@@ -10,7 +10,7 @@ const DIGITS_MAX: usize = 10_000;
 const QUOTIENT_DIGITS: i64 = 16;
 const QUOTIENT_SCALE_MAX: i64 = 1000;
 
-/// `unscaled / 10^scale`.
+/// An exact decimal number with the value `unscaled / 10^scale`.
 pub(super) struct Decimal {
     unscaled: BigInt,
     scale: usize,
@@ -56,7 +56,7 @@ impl Decimal {
         Json::Number(text)
     }
 
-    /// The next integer above or below.
+    /// Rounds to an integer: up if `is_up` is set, and otherwise down.
     pub(super) fn whole(self, is_up: bool) -> Decimal {
         let unit = power(self.scale);
         let step = match ((&self.unscaled % &unit).sign(), is_up) {
@@ -70,7 +70,7 @@ impl Decimal {
         }
     }
 
-    /// `operator`: one of `+ - * / %`. Fails with 22012.
+    /// Applies `operator`, which is one of `+ - * / %`. Fails with 22012 on division by zero.
     pub(super) fn compute(self, operator: char, other: Decimal) -> Result<Decimal> {
         let scale = self.scale.max(other.scale);
         let [a, b] = [&self, &other].map(|own| &own.unscaled * power(scale - own.scale));

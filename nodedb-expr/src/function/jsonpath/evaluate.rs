@@ -14,9 +14,9 @@ use super::moment::Moment;
 
 /// Why an evaluation ends early.
 pub(super) enum Stop {
-    /// The caller has seen enough.
+    /// The caller needs no more items.
     Done,
-    /// It makes a predicate unknown, and can be suppressed.
+    /// An error that can be suppressed. Inside a predicate, it makes the result unknown.
     Error(Failure),
     Fatal(Failure),
 }
@@ -53,31 +53,31 @@ impl Item<'_> {
     }
 }
 
-/// An item as an operator needs it.
+/// An item of a JSON path, in the form in which operators use it.
 pub(super) enum Operand {
     Scalar(Json),
     Moment(Moment),
     Container,
 }
 
-/// What an expression can refer to.
+/// The context in which a JSON path expression is evaluated, such as the current item.
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
     current: Item<'a>,
     /// The length of the array whose subscript is evaluated.
     length: usize,
-    /// A step that does not fit its item yields nothing, and is no error.
+    /// Whether a path step that does not apply to its item yields nothing instead of an error.
     pub is_tolerant: bool,
 }
 
 pub(super) struct Evaluator<'a> {
-    /// The document, and the object of the variables.
+    /// The JSON document, and the object that holds the path's variables.
     pub roots: [&'a Json; 2],
     pub is_strict: bool,
-    /// Without it, times with and without a zone cannot be compared.
+    /// The time zone for comparing times with and without a zone. If it is `None`, such a comparison fails.
     pub zone: Option<TimeZone>,
     pub ids: OnceCell<Ids>,
-    /// Objects that `.keyvalue()` has made.
+    /// The number of objects that `.keyvalue()` has created.
     pub made: Cell<i64>,
 }
 
@@ -104,7 +104,8 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// In lax mode it stops at the first item. In strict mode a later error counts.
+    /// Whether a path expression yields any item. Lax mode stops at the first item. Strict mode continues, so that a later
+    /// error is still reported.
     pub(super) fn exists(&self, e: &Expression, scope: Scope<'_>) -> Outcome<bool> {
         if let (Expression::Sign(_, operand), false) = (e, self.is_strict) {
             let operands = self.operands(operand, scope, true)?;

@@ -12,7 +12,7 @@ const DOCUMENT: i64 = 10_000_000_000;
 /// A header or an entry of a container, and the alignment of containers and numbers.
 const WORD: usize = 4;
 
-/// By the address of the object.
+/// The `.keyvalue()` ids of JSON objects, keyed by each object's address.
 pub(super) struct Ids(HashMap<*const Json, i64>);
 
 impl Ids {
@@ -23,7 +23,7 @@ impl Ids {
         ids
     }
 
-    /// `made`: the objects that the path has made so far.
+    /// Returns the `.keyvalue()` id of an object. `made` is the number of objects that the path has created so far.
     pub(super) fn of(&self, object: &Json, made: i64) -> i64 {
         let known = self.0.get(&std::ptr::from_ref(object)).copied();
         known.unwrap_or((made + 1).saturating_mul(DOCUMENT))

@@ -8,7 +8,7 @@ use super::decimal::Decimal;
 use super::evaluate::{Evaluator, Item, Outcome, Scope, Sink, Stop, error};
 use super::layout::Ids;
 
-/// Whether lax mode applies it to the elements of an array.
+/// Whether lax mode applies the method to each element of an array, instead of to the array itself.
 pub(super) fn unwraps(method: Method) -> bool {
     !matches!(method, Method::Size | Method::Type)
 }

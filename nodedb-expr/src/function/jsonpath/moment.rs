@@ -63,7 +63,7 @@ impl Moment {
         }
     }
 
-    /// As JSON writes a value of its type, with the offset that it was read with.
+    /// Formats the date or time as JSON does for its type, with the UTC offset that it was parsed with.
     pub(super) fn to_text(self) -> Result<String> {
         let (Reading { local, offset, .. }, mut out) = (self.0, String::new());
         match self.data_type() {
@@ -83,7 +83,8 @@ impl Moment {
         Ok(out.replace('"', ""))
     }
 
-    /// `None` if only one has a date. Fails with 0A000 if only one has an offset and there is no `zone`.
+    /// Compares two dates or times. Returns `None` if only one of them has a date. Fails with 0A000 if only one has a UTC
+    /// offset and `zone` is `None`.
     pub(super) fn compare(
         self,
         other: Moment,

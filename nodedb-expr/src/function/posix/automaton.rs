@@ -21,7 +21,7 @@ const STATES_MAX: usize = 100_000;
 
 type State = usize;
 
-/// What each group has captured, in bytes. The first is the whole match.
+/// The byte range that each group of a regular expression has captured. The first entry is the whole match.
 pub type Groups = Vec<Option<Range<usize>>>;
 
 #[derive(Clone, Copy)]
@@ -419,7 +419,7 @@ impl Matcher<'_> {
         }
     }
 
-    /// For a pattern with back references: the groups of the first match that begins at `from` or later.
+    /// Returns the groups of the first match that begins at `from` or later. It is used for patterns with back references.
     pub(super) fn search(&self, from: usize, takes_any: bool) -> Option<Groups> {
         let mut starts = (from..=self.text.len()).filter(|at| self.text.is_char_boundary(*at));
         starts.find_map(|start| self.search_at(start, takes_any))

@@ -17,7 +17,7 @@ const ATOMS_MAX: usize = 100_000;
 /// Most lookaround constraints: each has an automaton, and a flag for each byte of the text.
 const LOOKS_MAX: usize = 64;
 
-/// What the flags of a function, or those at the start of a pattern, select.
+/// The options of a regular expression, set by a function's flags or by flags at the start of the pattern.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Options {
     pub ignores_case: bool,
@@ -60,7 +60,7 @@ impl Options {
     }
 }
 
-/// A condition on a position.
+/// A zero-width assertion about a position in the text, such as the start of a line.
 #[derive(Clone, Copy)]
 pub(super) enum Assertion {
     TextStart,
@@ -85,15 +85,15 @@ pub(super) enum Node {
     /// One character of a class, in the syntax of the `regex` crate.
     Class(String),
     Assertion(Assertion),
-    /// Whether a pattern matches from the position on, or up to it.
+    /// A lookahead or lookbehind, which tests whether a pattern matches starting or ending at the current position.
     Look {
         tree: Box<Tree>,
         is_ahead: bool,
         is_negated: bool,
     },
-    /// What the group with this number has captured.
+    /// A back reference, which matches the text that the group with this number has captured.
     Reference(usize),
-    /// Numbered from 1.
+    /// A capturing group with its number, counted from 1.
     Capture(usize, Box<Node>),
     Sequence(Vec<Node>),
     Alternatives(Vec<Node>),
@@ -101,7 +101,8 @@ pub(super) enum Node {
         body: Box<Node>,
         min: u32,
         max: Option<u32>,
-        /// `None` for `{n}`, which keeps the preference of its body.
+        /// Whether the repetition prefers the longest or the shortest match. `None` for `{n}`, which keeps the preference
+        /// of its body.
         preference: Option<Preference>,
     },
 }
@@ -112,7 +113,7 @@ pub(super) struct Tree {
     pub groups: usize,
     /// The groups that back references name.
     pub referenced: Vec<usize>,
-    /// Whether the `regex` crate has all its constructs.
+    /// Whether the `regex` crate supports all constructs of the pattern.
     pub is_regular: bool,
     pub ignores_case: bool,
 }
@@ -212,7 +213,8 @@ fn named_class(name: &str) -> Option<&'static str> {
     })
 }
 
-/// 2201B for an invalid pattern, 0A000 for one that is not supported, 54000 for one that is too big.
+/// Parses a regular expression. Fails with 2201B if it is invalid, 0A000 if it is not supported, and 54000 if it is too
+/// big.
 pub(super) fn parse(pattern: &str, options: Options) -> Result<Tree> {
     let mut parser = Parser {
         rest: pattern,

@@ -99,7 +99,7 @@ fn walk(shape: Shape, path: &mut Vec<Value>, visit: Visit<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A column of `ST_Dump`: the single shapes of a shape, or their paths in it.
+/// Computes one column of `ST_Dump`: the component shapes of a geometry, or their paths if `wants_paths` is set.
 pub(in crate::function) fn dump(values: &[Value], wants_paths: bool) -> Result<Vec<Value>> {
     let geometry = arguments!(values, only => Geometry::read(only))?;
     let (srid, mut found) = (geometry.srid(), Vec::new());

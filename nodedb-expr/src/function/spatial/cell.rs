@@ -80,7 +80,7 @@ fn check_count(cells: u64) -> Result<()> {
     Ok(())
 }
 
-/// `h3_grid_disk`: the cells within so many steps, 1 unless told.
+/// `h3_grid_disk`: returns the cells within a given number of steps of a cell. The default is 1 step.
 pub(in crate::function) fn disk(values: &[Value]) -> Result<Vec<Value>> {
     let cell = CellIndex::read(values.first().ok_or_else(|| wrong_arguments(values))?)?;
     let steps = values.get(1).map_or(Ok(1), i32::read)?;
@@ -92,7 +92,7 @@ pub(in crate::function) fn disk(values: &[Value]) -> Result<Vec<Value>> {
     Ok(cells.map(ToSql::value).collect())
 }
 
-/// `h3_cell_to_children`: at the next resolution unless told.
+/// `h3_cell_to_children`: returns the children of a cell at a given resolution. The default is the next finer resolution.
 pub(in crate::function) fn children(values: &[Value]) -> Result<Vec<Value>> {
     let cell = CellIndex::read(values.first().ok_or_else(|| wrong_arguments(values))?)?;
     let resolution = values.get(1).map(Resolution::read).transpose()?;

@@ -26,20 +26,20 @@ const TIME: &[&str] = &[
     "HH", "MI", "SS", "MS", "US", "FF", "AM", "PM", "A.M.", "P.M.",
 ];
 
-/// What a text says.
+/// The date and time that were parsed from a text with a template.
 #[derive(Clone, Copy)]
 pub(in crate::function) struct Reading {
     /// Microseconds since 1970, in local time.
     pub local: i64,
-    /// Seconds east of UTC.
+    /// The UTC offset in seconds east of UTC, if the text has one.
     pub offset: Option<i32>,
-    /// What the template has keywords for.
+    /// Whether the template has keywords for a date.
     pub has_date: bool,
     pub has_time: bool,
 }
 
 impl Reading {
-    /// `zone` counts if the text has no offset.
+    /// Converts the parsed time to a `timestamptz`. Uses `zone` if the text had no UTC offset.
     pub(super) fn moment(self, zone: &TimeZone) -> Result<Value> {
         let own = self.offset.map(TimeZone::of_offset);
         own.as_ref()
@@ -104,8 +104,8 @@ pub(super) fn read(text: &str, template: &str) -> Result<Reading> {
     read_parts(text, &parts(template), starts_with(template, "FX"), false)
 }
 
-/// Reads by the rules of the SQL standard: the text must have all of the template and nothing else. The outer error is
-/// one of the template.
+/// Parses a text by the strict rules of the SQL standard: it must match the whole template, with nothing left over. The
+/// outer error means an invalid template, the inner one an invalid text.
 pub(in crate::function) fn read_standard(text: &str, template: &str) -> Result<Result<Reading>> {
     check_template(template)?;
     let parts = parts(template);

@@ -13,11 +13,11 @@ use crate::http::body::{columns_json, failure_json, row_json};
 /// Rows that are encoded before the worker's other tasks run.
 const ROWS_PER_TURN: usize = 1024;
 
-/// How the messages of one query are written.
+/// The framing of a live query's messages: server-sent events or WebSocket.
 #[derive(Clone, Copy)]
 pub(super) enum Framing<'a> {
     ServerSent,
-    /// With the name that the client gave the query, as JSON.
+    /// WebSocket messages. Each carries the name that the client gave the query, stored here as JSON.
     Socket(&'a str),
 }
 
@@ -36,7 +36,7 @@ impl Framing<'_> {
         }
     }
 
-    /// The first message: the columns and all rows.
+    /// Encodes the first message of a live query, with its columns and all its initial rows.
     pub(super) async fn rows(self, update: &Update, buffers: &Arc<Buffers>) -> Result<Bytes> {
         let mut counted = Counted::new(buffers);
         let mut text = self.begin("rows");
@@ -60,7 +60,7 @@ impl Framing<'_> {
         Ok(counted.attach(text.into_bytes()))
     }
 
-    /// One event of a later update.
+    /// Encodes the event at position `at` of an update that follows a live query's initial rows.
     pub(super) fn event(self, update: &Update, at: usize, buffers: &Arc<Buffers>) -> Result<Bytes> {
         let event = &update.events[at];
         let mut text = self.begin(event.kind.name()) + ",";
@@ -77,7 +77,7 @@ impl Framing<'_> {
         Ok(counted.attach(text.into_bytes()))
     }
 
-    /// The last message of a query.
+    /// Encodes the error message that ends a live query.
     pub(super) fn error(self, failure: &Failure) -> Bytes {
         let (begin, json) = (self.begin("error"), failure_json(failure));
         format!("{begin},\"error\":{json}{}", self.end()).into()

@@ -21,7 +21,7 @@ const ERROR_TEXT_BYTES_MAX: usize = 4 << 10;
 const TIMEOUT_MS_DEFAULT: u64 = 30_000;
 const TIMEOUT_MS_MAX: u64 = 600_000;
 
-/// Those of which the role may read something.
+/// The SQL query that lists the tables and views of which the role may read at least one column.
 const TABLES: &str = "\
 SELECT n.nspname::text AS schema, c.relname::text AS name,
   CASE c.relkind WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' ELSE 'table' END AS kind,
@@ -66,7 +66,7 @@ pub(super) enum Tool {
     ListTables,
     DescribeTable,
     Query,
-    /// The only one that can write.
+    /// The only MCP tool that can write data.
     Execute,
 }
 
@@ -138,7 +138,7 @@ impl Tool {
         }
     }
 
-    /// Its entry in `tools/list`.
+    /// Returns the tool's entry in the reply to `tools/list`.
     pub(super) fn json(self) -> Json {
         let text = |about: &str| json!({"type": "string", "description": about});
         let number = |most: u64, default: u64| json!({"type": "integer", "minimum": 1, "maximum": most, "default": default});

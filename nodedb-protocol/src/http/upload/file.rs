@@ -88,16 +88,16 @@ pub(super) struct Preview {
     pub rows: Vec<Vec<Option<String>>>,
 }
 
-/// What is read of each row.
+/// Selects the data that an import reads from each row of the file.
 pub(super) enum Wanted {
     Columns(Vec<Target>),
-    /// The whole object of NDJSON, for a collection of documents with these declared columns.
+    /// Reads each NDJSON object as a whole, for a document collection. The list holds the collection's declared columns.
     Objects(Vec<(String, Shape)>),
 }
 
 /// A column of the file, and the column of the table that takes it.
 pub(super) struct Target {
-    /// Its position in the file.
+    /// The position of the column in the file.
     pub source: usize,
     pub data_type: DataType,
     pub shape: Shape,
@@ -109,7 +109,8 @@ pub(super) struct Target {
 pub(super) struct Piece {
     pub text: Vec<u8>,
     pub rows: u64,
-    /// The positions of the targets that all of them leave to their defaults. They have no cells for these.
+    /// The positions of the target columns that all rows of this piece leave to their defaults. The text has no cells for
+    /// these columns.
     pub omitted: Vec<usize>,
 }
 
@@ -197,7 +198,8 @@ impl File {
         })
     }
 
-    /// Fails with 53400 rather than leave statements less than half of the temporary space.
+    /// Appends a chunk to the upload's file. Fails with 53400 if that would leave less than half of the temporary space for
+    /// statements.
     pub(super) async fn append(&mut self, chunk: Bytes) -> Result<()> {
         if self.all.used_bytes() + chunk.len() as u64 > self.all.bytes_max() / 2 {
             let message = "the upload does not fit into half of the temporary space";
@@ -210,14 +212,14 @@ impl File {
         written.map_err(|_| broken_off())?.map(drop)
     }
 
-    /// Reads all of a text file, so a malformed one fails here.
+    /// Builds the preview of the upload. A text file is read completely, so a malformed one fails here.
     pub(super) async fn preview(&self) -> Result<Preview> {
         let file = self.clone();
         let mut results = start(move |_, is_abandoned| file.survey(&is_abandoned))?;
         results.recv().await.ok_or_else(broken_off)?
     }
 
-    /// All rows. The last piece is the only one that is empty. `names`: the columns of the preview.
+    /// Streams all rows of the file in pieces. An empty piece marks the end. `names` are the column names from the preview.
     pub(super) fn rows(
         &self,
         names: Vec<String>,

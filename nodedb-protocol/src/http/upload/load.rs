@@ -27,7 +27,7 @@ use crate::text_file::shape::Shape;
 /// Longest name of a type, bytes.
 const TYPE_BYTES_MAX: usize = 256;
 
-/// The body of the request. Names are taken literally.
+/// The body of a request to import an upload. The names in it are taken literally.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Import {

@@ -57,7 +57,7 @@ pub(super) struct Uploads(Mutex<Slots>);
 #[derive(Default)]
 struct Slots {
     ready: HashMap<String, Arc<Upload>>,
-    /// Those that are ready, are being received, or are deleted and still in use.
+    /// The occupied upload slots: one for each upload that is ready, is being received, or is deleted but still in use.
     taken: Vec<Weak<RoleId>>,
 }
 
@@ -109,7 +109,7 @@ impl Uploads {
         found.filter(|upload| *upload.role == role.id)
     }
 
-    /// Deletes old uploads. It never ends.
+    /// Deletes expired uploads periodically. It never returns.
     pub(super) async fn expire(&self) {
         // reason: their clients may never come back.
         let mut ticks = tokio::time::interval(Duration::from_secs(30));

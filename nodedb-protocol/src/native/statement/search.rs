@@ -9,7 +9,8 @@ use sqlparser::ast::{
 
 use super::{Builder, column, function};
 
-/// What overrides the session's settings for a request. Fails with 22023 for a value that `SET` would refuse.
+/// Returns the search accuracy that a request specifies, which overrides the session's settings. Fails with 22023 for a
+/// value that `SET` would refuse.
 pub(in crate::native) fn accuracy(request: &Request) -> Result<Option<Accuracy>> {
     let Request::Query(query) = request else {
         return Ok(None);

@@ -44,7 +44,7 @@ pub(super) use self::run::execute;
 /// OID that a client gives a parameter whose type it leaves open: none, or `unknown`.
 const UNKNOWN_OIDS: [u32; 2] = [0, 705];
 
-/// Those of `xml`, `money` and the geometric types, and of arrays of the first three.
+/// The OIDs of unsupported parameter types: `xml`, `money`, the geometric types, and arrays of `xml`, `money` and `point`.
 const UNSUPPORTED_OIDS: [u32; 12] = [142, 790, 600, 601, 602, 603, 604, 628, 718, 143, 791, 1017];
 
 /// Messages that wait for their Sync, at the most.
@@ -126,17 +126,17 @@ pub struct Portal {
     _listing: Option<Listing>,
 }
 
-/// What is left to do of a message.
+/// The work that remains for a message after [`Extended::at_once`] has done the part that needs no waiting.
 pub enum NextStep {
     Nothing,
-    /// To [`execute`] this portal, then [`Extended::ran`]. `ends`: it waited for this Sync, so the
-    /// session is ready afterwards.
+    /// The caller must [`execute`] this portal and then call [`Extended::ran`]. `ends` means that the portal was deferred
+    /// until this Sync, so the session is ready for a query afterwards.
     Run {
         portal: Rc<Portal>,
         rows_max: u32,
         ends: bool,
     },
-    /// To [`Extended::handle`] it.
+    /// The caller must pass this message to [`Extended::handle`].
     Message(Message),
 }
 
@@ -173,7 +173,8 @@ pub struct Extended {
 }
 
 impl Extended {
-    /// A Sync, or a simple query, which acts as one. Portals end with their transaction.
+    /// Resets the protocol state at a Sync, or at a simple query, which acts as one. Portals are dropped if their
+    /// transaction has ended.
     pub fn sync(&mut self, session: &Session) {
         self.failed.set(false);
         if session.status() == Status::Idle {
@@ -194,7 +195,8 @@ impl Extended {
         }
     }
 
-    /// Tells the client and skips what follows. Nothing that waited runs.
+    /// Reports an error to the client, and skips all messages up to the next Sync. Deferred statements are discarded
+    /// without running.
     pub fn fail(&mut self, out: &mut BytesMut, failure: &Failure, session: &mut Session) {
         if self.failed.replace(true) {
             return;
@@ -217,8 +219,8 @@ impl Extended {
         session.fail();
     }
 
-    /// `DEALLOCATE` and `DISCARD ALL` forget statements, which are kept here; the session does the
-    /// rest. Fails with 26000 when there is no statement of that name.
+    /// Drops the connection's prepared statements for `DEALLOCATE` and `DISCARD ALL`. The session does the rest of these
+    /// commands. Fails with 26000 if there is no statement of the given name.
     pub fn forget(&mut self, statement: &parse::Statement, session: &Session) -> Result<()> {
         match statement {
             parse::Statement::Prepared(statement) => match &**statement {
@@ -242,7 +244,8 @@ impl Extended {
         Ok(())
     }
 
-    /// Does of a message other than a simple query what takes no waiting.
+    /// Does the part of handling a message that needs no waiting, and returns the remaining work. The message must not be a
+    /// simple query.
     pub fn at_once(
         &mut self,
         message: Message,
@@ -280,8 +283,8 @@ impl Extended {
             })
     }
 
-    /// Tells the client when the run of a portal that waited for its Sync has failed, and that the
-    /// session is ready; only the end of the connection is left.
+    /// Finishes a portal that was deferred until its Sync: reports its error, if any, and tells the client that the session
+    /// is ready. Returns an error only if the connection must end.
     pub(super) fn ended(
         &mut self,
         run: Result<(), Stop>,
@@ -300,7 +303,7 @@ impl Extended {
         Ok(())
     }
 
-    /// Tells the client when a portal's run has failed; only the end of the connection is left.
+    /// Reports the error of a portal's run, if any, to the client. Returns an error only if the connection must end.
     pub(super) fn ran(
         &mut self,
         run: Result<(), Stop>,
@@ -317,7 +320,7 @@ impl Extended {
         }
     }
 
-    /// A message that [`Extended::at_once`] left.
+    /// Handles a message that [`Extended::at_once`] could not complete without waiting.
     pub async fn handle(
         &mut self,
         message: Message,

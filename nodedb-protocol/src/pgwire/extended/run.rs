@@ -14,7 +14,7 @@ use crate::pgwire::value::{self, Form};
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
 
-/// Runs a portal, or goes on with it, and sends at most `rows_max` rows (0: all).
+/// Runs or resumes a portal, and sends at most `rows_max` rows (0: all).
 pub(in crate::pgwire) async fn execute(
     portal: &Rc<Portal>,
     rows_max: u32,

@@ -21,7 +21,7 @@ pub(super) fn encode(out: &mut BytesMut, record: &Record) {
     });
 }
 
-/// Fails with 42804 if the fields are not those of the type.
+/// Decodes a row value from PostgreSQL's binary format. Fails with 42804 if its fields do not match the row type.
 pub(super) fn decode(mut bytes: &[u8], of: RowType) -> Result<Value> {
     let Some(fields) = of.fields().filter(|_| !of.is_anonymous()) else {
         return Err(Failure::unsupported("input of anonymous composite types"));

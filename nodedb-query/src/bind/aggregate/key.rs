@@ -10,7 +10,7 @@ use crate::bind::name::fold_case;
 use crate::bind::select::{ordinal, refuse_text_constant};
 
 impl Binder<'_> {
-    /// Adds a key unless it is there; returns its position.
+    /// Binds a GROUP BY key and adds it to `keys`, unless it is already there. Returns its position.
     pub(super) fn group_key(
         &mut self,
         e: &ast::Expr,
@@ -102,8 +102,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Gives a column of its own to each key that its item would not find by comparing expressions:
-    /// a constant, or a key that equals an earlier one.
+    /// Gives a separate column to each grouping key that is a constant or equals an earlier key. Its select list item could
+    /// not find it by comparing expressions.
     pub(super) fn separate_keys(&mut self, keys: &mut Keys, select_list: &mut [(String, Expr)]) {
         let Some(sets) = &keys.sets else {
             let mut distinct: Vec<Expr> = Vec::new();

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Columns that expressions name, in subqueries too.
+/// Returns the columns that the expressions refer to, including outer references from their subqueries.
 pub(super) fn named_columns<'e>(list: impl Iterator<Item = &'e Expr>) -> Vec<ColumnId> {
     let mut used = Vec::new();
     for e in list {
@@ -23,7 +23,8 @@ fn columns_of(scope: &Scope) -> impl Iterator<Item = ColumnId> {
 }
 
 impl Binder<'_> {
-    /// The scope of the query that a call with these expressions belongs to, if that is an outer one.
+    /// Returns the scope of the outer query that an aggregate call over these expressions belongs to. `None` if the call
+    /// belongs to the current query.
     pub(super) fn outer_owner<'e>(&self, list: impl Iterator<Item = &'e Expr>) -> Option<usize> {
         let used = named_columns(list);
         let has_one = |scope| columns_of(scope).any(|id| used.contains(&id));
@@ -38,8 +39,8 @@ impl Binder<'_> {
         (owner + 1 < self.scopes.len()).then_some(owner)
     }
 
-    /// The aggregates of the outer query with the scope `owner`, if it may have any here. The call is
-    /// rewritten as that query sees it.
+    /// Rewrites an aggregate call in terms of the outer query with the scope `owner`, and returns that query's list of
+    /// aggregates. `None` if that query cannot have aggregates at this point.
     pub(super) fn grouping_around(
         &mut self,
         owner: usize,

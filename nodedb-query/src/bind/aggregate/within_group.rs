@@ -26,7 +26,7 @@ fn wrong_kind<T>(message: String) -> Result<T> {
 }
 
 impl Binder<'_> {
-    /// `None` if the call neither has `WITHIN GROUP` nor needs it.
+    /// Binds an ordered-set aggregate call. Returns `None` if the call neither has nor requires `WITHIN GROUP`.
     pub(in crate::bind) fn within_group(
         &mut self,
         name: &str,

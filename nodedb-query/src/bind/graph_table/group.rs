@@ -36,7 +36,8 @@ impl Binder<'_> {
         Ok(columns)
     }
 
-    /// The subquery that replaces the column of each aggregate.
+    /// Builds a subquery for each aggregate over a group variable. Returns each subquery with the id of the column that it
+    /// replaces.
     pub(super) fn group_aggregates(
         &mut self,
         grouping: Grouping,

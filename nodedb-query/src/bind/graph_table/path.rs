@@ -44,7 +44,7 @@ impl Item {
 }
 
 impl Binder<'_> {
-    /// A function of a path, if the call is one.
+    /// Binds a call of a path function such as `path_length(p)`. Returns `None` for any other call.
     pub(in crate::bind) fn path_call(&mut self, call: &ast::Function) -> Result<Option<Expr>> {
         let is_called = |name: &&str| matches!(&call.name.0[..], [part] if part.as_ident().is_some_and(|own| own.value.eq_ignore_ascii_case(name)));
         let is_plain = call.over.is_none() && call.filter.is_none() && call.within_group.is_empty();
@@ -109,7 +109,8 @@ impl Binder<'_> {
         self.declare(&name, columns, None)
     }
 
-    /// The condition of `TRAIL` or `ACYCLIC`, unless one edge pattern keeps it by itself.
+    /// Builds the condition that enforces `TRAIL` or `ACYCLIC` on a path. Returns `None` if none is needed, as when a
+    /// single edge pattern enforces the mode itself.
     pub(super) fn mode_condition(
         &mut self,
         all: &Match<'_>,

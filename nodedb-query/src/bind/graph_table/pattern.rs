@@ -26,9 +26,9 @@ pub(super) struct Variable {
     /// `None` for an element pattern without a name.
     pub name: Option<String>,
     pub kind: Kind,
-    /// The tables with one of its labels. It has their properties.
+    /// The element tables that have one of the variable's labels. The variable has the properties of these tables.
     pub labelled: Vec<usize>,
-    /// Those that satisfy the labels of all its occurrences.
+    /// The element tables that satisfy the labels at every occurrence of the variable.
     tables: Vec<usize>,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Hop<'t> {
 pub(super) struct Path<'t> {
     pub written: &'t PathPattern,
     pub first: usize,
-    /// Positions in [`Pattern::hops`].
+    /// The path's hops, as a range of positions in [`Pattern::hops`].
     pub hops: std::ops::Range<usize>,
 }
 
@@ -53,20 +53,20 @@ pub(super) struct Pattern<'t> {
     pub paths: Vec<Path<'t>>,
 }
 
-/// One choice of tables.
+/// One assignment of element tables to the variables of a graph pattern. It becomes one branch of a `UNION ALL`.
 #[derive(Clone)]
 pub(super) struct Branch {
-    /// By variable. `None` for a group.
+    /// The element table of each variable. `None` for a group variable.
     pub tables: Vec<Option<usize>>,
-    /// By hop.
+    /// The edge tables of each hop.
     pub hops: Vec<HopTables>,
 }
 
 #[derive(Clone)]
 pub(super) struct HopTables {
-    /// One table, unless the hop is quantified.
+    /// The hop's edge tables. There is exactly one unless the hop is quantified.
     pub edges: Vec<usize>,
-    /// The destination of a single edge is on the left.
+    /// Whether the destination of a single edge is the vertex on the left of the pattern.
     pub is_reversed: bool,
 }
 
@@ -153,7 +153,8 @@ impl<'t> Pattern<'t> {
         Ok(at)
     }
 
-    /// Every choice of tables in which the edges fit their vertices. Fails with 54001 if there are too many.
+    /// Returns every assignment of element tables in which the edge tables match their vertex tables. Fails with 54001 if
+    /// there are too many.
     pub(super) fn branches(&self, graph: &PropertyGraph) -> Result<Vec<Branch>> {
         let mut branches = vec![Branch {
             tables: vec![None; self.variables.len()],
@@ -169,7 +170,8 @@ impl<'t> Pattern<'t> {
         Ok(branches)
     }
 
-    /// Any choice of tables. It gives the columns of a pattern that nothing can match their types.
+    /// Returns an arbitrary assignment of element tables. It supplies the column types for a pattern that can match
+    /// nothing.
     pub(super) fn some_branch(&self) -> Branch {
         let table = |v: &Variable| (v.kind != Kind::Group).then(|| v.labelled[0]);
         let hop = |hop: &Hop<'_>| HopTables {
@@ -237,7 +239,7 @@ impl<'t> Pattern<'t> {
 }
 
 impl Branch {
-    /// The table of a variable that is no group.
+    /// Returns the element table assigned to a variable, which must not be a group variable.
     pub(super) fn table(&self, variable: usize) -> usize {
         self.tables[variable].unwrap_or_default()
     }
@@ -353,13 +355,13 @@ fn declared_twice(name: &str) -> Failure {
     Failure::new(SqlState::DuplicateAlias, message).with_hint(hint)
 }
 
-/// The properties that a text may read. Only these are bound, so the others need no privilege.
+/// The properties that a `GRAPH_TABLE` query may read. Only these are bound, so the other properties need no privilege.
 #[derive(Default)]
 pub(super) struct Mentions {
     properties: BTreeSet<(String, String)>,
     /// Variables that may be used as rows.
     rows: BTreeSet<String>,
-    /// Those with `.*` in `COLUMNS`.
+    /// The variables that are expanded with `.*` in `COLUMNS`.
     expanded: BTreeSet<String>,
 }
 

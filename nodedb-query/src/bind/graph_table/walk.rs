@@ -16,12 +16,12 @@ use crate::bind::name::NamedColumn;
 use crate::bind::property_graph::ElementRows;
 use crate::bind::{Binder, Clause};
 
-/// A walk that can still get more arrays.
+/// A graph walk under construction, to which more output arrays can be added.
 pub(super) struct OpenWalk {
     pub walk: Walk,
-    /// For each of its edge tables, its position in the graph and its expressions.
+    /// The walk's edge tables, each with its position in the graph and its bound expressions.
     pub edges: Vec<(usize, ElementRows)>,
-    /// The properties of the group variable. No operator gives these columns.
+    /// Placeholder columns for the properties of the group variable. No operator produces them.
     pub group: Vec<NamedColumn>,
 }
 
@@ -34,13 +34,13 @@ fn key_type(data_type: DataType) -> DataType {
 }
 
 impl Binder<'_> {
-    /// A key in the types of [`key_type`].
+    /// Casts each column of a key to the type in which a walk compares it (see [`key_type`]).
     pub(super) fn walk_key(&mut self, key: &[Expr]) -> Result<Vec<Expr>> {
         let cast = |e: &Expr| self.coerce(e.clone(), key_type(e.data_type()));
         key.iter().map(cast).collect()
     }
 
-    /// The walk of the hop at a position.
+    /// Binds the quantified hop at position `at` as a graph walk.
     pub(super) fn walk(
         &mut self,
         all: &Match<'_>,
@@ -214,8 +214,8 @@ impl Binder<'_> {
         })
     }
 
-    /// Makes a walk give an array with one element for each edge. `element` gets an edge table with its expressions, and
-    /// the end of the edge at which the path leaves it.
+    /// Adds an output array with one element per edge to a walk. `element` builds the element from an edge table, its
+    /// expressions, and the end at which the path leaves the edge.
     pub(super) fn walk_array(
         &mut self,
         open: &mut OpenWalk,

@@ -128,7 +128,8 @@ impl Derived {
 }
 
 impl Derivation {
-    /// `last_column`: the highest id in the query.
+    /// Creates a derivation in which the `chosen` scans read changed rows. `last_column` is the highest column id in the
+    /// query.
     pub(super) fn new(chosen: Vec<(u32, Option<RecordBatch>)>, last_column: u32) -> Derivation {
         Derivation {
             chosen,
@@ -141,7 +142,8 @@ impl Derivation {
         ColumnId(self.last_column)
     }
 
-    /// Changed rows in the place of a scan, and their last column (see [`Incremental::image_columns`]).
+    /// Builds a relation of changed rows that replaces `scan`. Also returns its final boolean column (see
+    /// [`Incremental::image_columns`]).
     pub(super) fn images(&mut self, scan: &Scan, rows: Option<RecordBatch>) -> (Rel, Expr) {
         let (columns, last) = (
             Incremental::image_columns(&scan.collection),
@@ -175,7 +177,8 @@ impl Derivation {
         }
     }
 
-    /// The derived form of an operator that [`super::check`] has accepted.
+    /// Rewrites an operator so that it finds the rows affected by the changes. [`super::check`] must have accepted the
+    /// operator.
     pub(super) fn of(&mut self, rel: &Rel) -> Derived {
         if !self.has_chosen(rel) {
             return Derived::like(rel, rel.clone(), false);

@@ -31,7 +31,7 @@ pub(super) struct NamedGraph {
 pub(super) struct ElementRows {
     /// The table with its row policies, or the query of a view.
     pub rel: Rel,
-    /// For an edge table without a key, the row's identity as `bytea`.
+    /// The element's key. For an edge table without a key, it is the row's identity as `bytea`.
     pub key: Vec<Expr>,
     /// The source key and the destination key, in the order of their vertices' keys. Both are empty for a vertex table.
     pub ends: [Vec<Expr>; 2],
@@ -39,8 +39,8 @@ pub(super) struct ElementRows {
 }
 
 impl Binder<'_> {
-    /// The graph of a name. A definition that is being bound depends on it, and follows its rename. Fails with 42P01, or
-    /// with 42809 for another kind of relation.
+    /// Looks up a property graph by name. If a definition is being bound, it becomes dependent on the graph and follows its
+    /// renames. Fails with 42P01 if there is no such relation, and with 42809 if it is not a graph.
     pub(super) fn property_graph(&mut self, written: &ast::ObjectName) -> Result<NamedGraph> {
         let (schema, name, span) = schema_and_name(written)?;
         let graph = self.graph_named(schema.as_deref(), &name);
@@ -74,8 +74,8 @@ impl Binder<'_> {
         })
     }
 
-    /// Binds another read of the element table at a position. The role needs `SELECT` on the columns of its keys and of
-    /// the properties that are `wanted`.
+    /// Binds a new read of the graph's element table at position `element`. The role needs `SELECT` on the columns of the
+    /// keys and of the `wanted` properties.
     pub(super) fn element_rows(
         &mut self,
         graph: &NamedGraph,

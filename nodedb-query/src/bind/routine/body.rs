@@ -19,8 +19,8 @@ use crate::bind::{Binder, Variables, bind_with};
 use crate::context::BindContext;
 
 impl Variables {
-    /// The names under which the SQL body of a callee finds its arguments. `is_result`: for the statement that gives the
-    /// result.
+    /// Returns the variables through which the body of a SQL routine accesses its arguments. `is_result` is true for the
+    /// statement that produces the result.
     pub fn of_callee(callee: &Callee, is_result: bool) -> Result<Arc<Variables>> {
         let make = |is_result| {
             Arc::new(Variables {
@@ -34,9 +34,10 @@ impl Variables {
     }
 }
 
-/// What turns a row of the last statement into the result, as its only column. `columns`: those of the statement.
+/// Builds the projection that turns a row of a SQL routine's last statement into a single result column. `columns` are that
+/// statement's columns.
 ///
-/// Fails with 42P13 if they do not fit the result type.
+/// Fails with 42P13 if they do not match the result type.
 pub fn result_of(
     callee: &Callee,
     columns: Option<&[ResultColumn]>,
@@ -155,7 +156,8 @@ const TEXT_COLUMN: ResultColumn = ResultColumn {
     },
 };
 
-/// A statement of an unquoted body with resolved names. What it names is added to [`Routine::requires`].
+/// Returns the text of a statement in an unquoted routine body, with its names resolved. Adds the objects that it
+/// references to [`Routine::requires`].
 pub(super) fn resolved(
     routine: &mut Routine,
     statement: &ast::Statement,

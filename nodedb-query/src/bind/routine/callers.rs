@@ -25,14 +25,14 @@ pub enum CallSite<'a> {
     When(&'a Collection, &'a str),
     /// A check, a generated column or a part of an index.
     OfRow(&'a Arc<Collection>, &'a str),
-    /// A constraint of a domain over a type.
+    /// A constraint of a domain, with the domain's base type.
     OfValue(DataType, &'a str),
-    /// An unquoted body.
+    /// The unquoted body of a routine.
     Body(&'a Arc<Routine>),
 }
 
 impl RoutineState {
-    /// The routines that the text which is being resolved names itself.
+    /// Returns the routines that the definition being resolved calls directly.
     pub(super) fn named(&self) -> impl Iterator<Item = CollectionId> {
         let named = self.called.iter().filter(|(_, is_named)| *is_named);
         named.map(|(id, _)| *id)
@@ -64,8 +64,8 @@ impl CallSite<'_> {
         }
     }
 
-    /// The routines that it names. The cores can evaluate [`CallSite::OfRow`] only as long as the functions that those
-    /// call exist too, so these are included.
+    /// Returns the routines that this definition calls. For [`CallSite::OfRow`], indirect calls are included, because the
+    /// cores need those functions to evaluate the expression.
     pub fn routines(self, context: &BindContext<'_>) -> Vec<CollectionId> {
         let mut binder = self.binder(context);
         match (budget::scope(|| self.bind(&mut binder)), self) {
@@ -77,12 +77,13 @@ impl CallSite<'_> {
         }
     }
 
-    /// Whether it can be bound.
+    /// Whether this definition binds without an error.
     pub fn is_valid(self, context: &BindContext<'_>) -> bool {
         budget::scope(|| self.bind(&mut self.binder(context))).is_ok()
     }
 
-    /// The full-text indexes that it searches, and as `None` the primary keys by which it groups other columns.
+    /// Returns the indexes that this definition depends on: the full-text indexes that it searches, and the primary keys
+    /// that let it select ungrouped columns. A primary key has the index id `None`.
     pub(crate) fn needed_indexes(
         self,
         context: &BindContext<'_>,

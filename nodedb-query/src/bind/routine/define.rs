@@ -29,7 +29,8 @@ fn invalid<T>(message: impl Into<String>) -> Result<T> {
     ))
 }
 
-/// The routine of a statement. Its id and its owner are not set yet, and a quoted body is not checked.
+/// Builds a routine from `CREATE FUNCTION` or `CREATE PROCEDURE`. Its id and owner are not set yet, and a quoted body is
+/// not checked.
 pub fn routine_of(
     name: RelationName,
     new: &CreateRoutine,

@@ -22,7 +22,8 @@ use crate::bind::name::{NamedColumn, Scope};
 const DEPTH_MAX: usize = 8;
 
 impl Binder<'_> {
-    /// The body of a function with these arguments; `None` if it must be called.
+    /// Inlines a SQL function: returns its body with the arguments substituted. Returns `None` if the function must be
+    /// called instead.
     pub(super) fn inlined(&mut self, callee: &Callee, arguments: &[Expr]) -> Result<Option<Expr>> {
         let (routine, inlining) = (&callee.routine, &self.routines.inlining);
         let attributes = &routine.attributes;

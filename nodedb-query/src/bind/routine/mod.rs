@@ -50,7 +50,7 @@ const KEYWORDS: [&str; 7] = [
     "array", "coalesce", "greatest", "grouping", "least", "nullif", "row",
 ];
 
-/// What the binder knows about routines.
+/// The binder's state for calls of functions and procedures.
 #[derive(Default)]
 pub(super) struct RoutineState {
     /// The functions whose bodies are being inlined.
@@ -61,7 +61,8 @@ pub(super) struct RoutineState {
     is_unchecked: bool,
     /// An unquoted body is inlined, see [`super::Variables::is_resolved`].
     is_resolved: bool,
-    /// The bodies of inlined functions are bound as in an expression over one row.
+    /// Whether inlined function bodies ignore the session's search path. They then use the function's own schema and
+    /// `public`.
     pub ignores_session_path: bool,
     /// Each routine that was called, and whether the text that is being resolved names it.
     called: Vec<(CollectionId, bool)>,
@@ -96,7 +97,8 @@ enum Choice {
 }
 
 impl Binder<'_> {
-    /// Binds an expression of a table's definition that the cores evaluate. `is_unchecked`: it is not evaluated at all.
+    /// Binds an expression from a table's definition that the cores evaluate per row. `is_unchecked` means that it is only
+    /// compared and never evaluated.
     pub(super) fn of_row<T>(&mut self, is_unchecked: bool, bind: impl FnOnce(&mut Self) -> T) -> T {
         let state = &mut self.routines;
         let around = (state.is_of_row, state.is_unchecked);
@@ -106,13 +108,13 @@ impl Binder<'_> {
         bound
     }
 
-    /// Whether this is the unquoted body of a routine, which was resolved when it was created.
+    /// Whether the binder is inside an unquoted routine body, whose names were resolved when the routine was created.
     pub(super) fn is_in_resolved_body(&self) -> bool {
         let variables = self.notes.variables.as_ref();
         self.routines.is_resolved || variables.is_some_and(|all| all.is_resolved)
     }
 
-    /// A call in an expression; `None` if it is not a routine's.
+    /// Binds a call of a routine in an expression. Returns `None` if the call does not resolve to a routine.
     pub(super) fn routine_call(&mut self, call: &ast::Function) -> Result<Option<Expr>> {
         let ast::FunctionArguments::List(list) = &call.args else {
             return Ok(None);
@@ -433,7 +435,8 @@ impl Binder<'_> {
         }
     }
 
-    /// An expression in which the name of a built-in function means that function, whatever overloads there are.
+    /// Rewrites an expression so that each call of a built-in function's name resolves to the built-in function, even if
+    /// routines overload that name.
     pub(super) fn without_overloads(&self, expression: &str) -> Result<String> {
         let (tree, mut edits) = (parse::expression(expression)?, Edits::default());
         Edits::default().text_with(&tree, &mut |part| {
@@ -634,7 +637,8 @@ pub fn is_built_in(name: &str) -> bool {
         || absent::is_absent(name)
 }
 
-/// Whether a built-in function, or the binder itself, handles a call of this name. Such a call stays valid beside any routine.
+/// Whether a built-in function or the binder itself handles calls of this name. Such calls stay valid regardless of which
+/// routines exist.
 pub fn has_built_in_meaning(name: &str) -> bool {
     const OF_BINDER: [&str; 10] = [
         "enum_first",

@@ -11,12 +11,12 @@ use nodedb_expr::type_name::array_type;
 use nodedb_types::datatype::table::range::{KINDS, Kind};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
-/// What an argument is converted to.
+/// The parameter type that an argument is converted to.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) enum Wanted {
     Is(DataType),
     Polymorphic(Polymorphic),
-    /// A built-in function has accepted it.
+    /// No type is required, because a built-in function has already accepted the argument.
     Any,
 }
 
@@ -47,28 +47,29 @@ impl Wanted {
 
 /// The arguments of a call, without their values.
 pub(super) struct Given {
-    /// `None` for a literal or a parameter of unknown type.
+    /// The type of each argument. `None` for a literal or parameter of unknown type.
     pub types: Vec<Option<DataType>>,
     pub names: Vec<Option<String>>,
-    /// The last one has the word `VARIADIC`.
+    /// Whether the last argument is marked `VARIADIC`.
     pub is_variadic: bool,
 }
 
 pub(super) struct Candidate {
-    /// `None` for the built-in function.
+    /// The candidate routine, or `None` if the candidate is the built-in function.
     pub routine: Option<Arc<Routine>>,
-    /// The place of its schema in the search path.
+    /// The position of the candidate's schema in the search path.
     pub rank: usize,
-    /// For each argument.
+    /// The type that the candidate expects for each argument.
     pub wanted: Vec<Wanted>,
     /// For each argument, the position of its parameter.
     pub positions: Vec<usize>,
-    /// The last arguments are the items of a variadic parameter.
+    /// Whether the trailing arguments are collected into a variadic parameter.
     pub is_list: bool,
 }
 
 impl Candidate {
-    /// `None` if the number or the names of the arguments do not fit. `declared`: the type of each parameter.
+    /// Matches a call's arguments to a routine's parameters, whose types are `declared`. Returns `None` if the number or
+    /// the names of the arguments do not fit.
     pub(super) fn of(
         routine: &Arc<Routine>,
         rank: usize,
@@ -124,7 +125,7 @@ impl Candidate {
     }
 }
 
-/// What the polymorphic types stand for in one call.
+/// The concrete types that the polymorphic types resolve to in one call.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Actual {
     element: Option<DataType>,
@@ -132,7 +133,7 @@ pub(super) struct Actual {
 }
 
 impl Actual {
-    /// `None` if the arguments contradict each other.
+    /// Infers the polymorphic types from a call's arguments. Returns `None` if the argument types conflict.
     pub(super) fn of(
         arguments: impl Iterator<Item = (Wanted, Option<DataType>)>,
     ) -> Option<Actual> {
@@ -181,7 +182,8 @@ impl Actual {
         }
     }
 
-    /// Fails with 42804 if only arguments of unknown type stand for it.
+    /// Returns the concrete type for `wanted`. Fails with 42804 if it is polymorphic and all its arguments have unknown
+    /// types.
     pub(super) fn resolve(self, wanted: Wanted) -> Result<DataType> {
         let polymorphic = match wanted {
             Wanted::Is(data_type) => return Ok(data_type),

@@ -29,7 +29,8 @@ pub fn check(routine: &Routine, context: &BindContext<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The type of a variable's values. A domain or a type such as `regclass` also has a query that casts `$1` to it.
+/// Resolves the declared type of a PL/pgSQL variable. For a domain or a type such as `regclass`, it also returns a query
+/// that casts `$1` to that type.
 pub fn named_type(
     written: &ast::DataType,
     context: &BindContext<'_>,

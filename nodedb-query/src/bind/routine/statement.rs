@@ -18,7 +18,7 @@ use crate::bind::set::no_columns;
 use crate::bind::{Binder, Template};
 
 impl Binder<'_> {
-    /// A call in `FROM`; `None` if it is not a routine's.
+    /// Binds a call of a routine in `FROM`. Returns `None` if the call does not resolve to a routine.
     pub(in crate::bind) fn routine_relation(
         &mut self,
         name: &ast::ObjectName,
@@ -105,7 +105,7 @@ impl Binder<'_> {
         Err(Failure::new(SqlState::SyntaxError, message))
     }
 
-    /// `CALL`: a query of its arguments, and the columns that the procedure returns.
+    /// Binds `CALL`. Returns a query that computes the arguments, the procedure's result columns, and the call itself.
     pub(in crate::bind) fn procedure_call(
         &mut self,
         call: &ast::Function,

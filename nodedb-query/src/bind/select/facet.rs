@@ -45,7 +45,7 @@ fn is_total(call: &WindowCall) -> bool {
 }
 
 impl Binder<'_> {
-    /// The call's arguments are the value and the limit, which may be NULL.
+    /// Binds a call of `facet` as a window call. Its arguments are the value and the limit, which may be NULL.
     pub(super) fn facet_call(&mut self, call: &ast::Function) -> Result<WindowCall> {
         match &call.over {
             Some(ast::WindowType::WindowSpec(ast::WindowSpec {
@@ -82,7 +82,8 @@ impl Binder<'_> {
         })
     }
 
-    /// Takes the facets out of `windows`. Returns the columns that compute them, in layers: each may use those before.
+    /// Removes the facet calls from `windows` and returns the columns that compute them. The columns come in layers, and
+    /// each layer may use earlier ones.
     pub(super) fn facets(
         &mut self,
         rows: &mut Rel,

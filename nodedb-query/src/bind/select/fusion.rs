@@ -26,7 +26,7 @@ const OPTIONS: [(&str, DataType); 3] = [
     ("depth", DataType::Int8),
 ];
 
-/// A call whose rankings are subqueries.
+/// A bound call of `rrf` (reciprocal rank fusion), whose rankings have become subqueries.
 pub(super) struct Fusion {
     /// The column of the score.
     pub id: ColumnId,
@@ -34,7 +34,7 @@ pub(super) struct Fusion {
     pub key: Expr,
     /// `k` and the weights.
     options: Vec<Expr>,
-    /// Each order, and the keys of its best rows.
+    /// For each ranking, its sort key and an expression for the keys of its top rows.
     pub rankings: Vec<(SortKey, Expr)>,
 }
 
@@ -45,20 +45,20 @@ impl Fusion {
         std::iter::once(first).chain(fixed).collect()
     }
 
-    /// The column of the score. It is NULL for a row that no ranking has.
+    /// Returns the column id and the expression of the fused score. The score is NULL for a row that appears in no ranking.
     pub(super) fn score(&self) -> (ColumnId, Expr) {
         let arguments = self.arguments(self.key.clone());
         (self.id, call(&FUSED_SCORE, arguments, DataType::Float8))
     }
 
-    /// Whether a row is among the best `count`, or ties with one of them.
+    /// Builds the condition that a row is among the top `count` rows by fused score, including ties.
     pub(super) fn is_among(&self, count: Expr) -> Expr {
         let keys = call(&FUSED_KEYS, self.arguments(count), KEYS);
         Expr::InArray(Box::new(self.key.clone()), Box::new(keys))
     }
 }
 
-/// Whether a row takes part in a ranking: its text score is above 0, or its distance is a number.
+/// Builds the condition that a row takes part in a ranking: its text score is above 0, or its distance is a number.
 pub(super) fn is_ranked(value: Expr, descending: bool) -> Expr {
     let (op, bound) = match descending {
         true => (CompareOp::Gt, 0.0),
@@ -103,7 +103,7 @@ fn wrong_call() -> Failure {
 }
 
 impl Binder<'_> {
-    /// The call has its rankings as its order, and [`OPTIONS`] as its arguments.
+    /// Binds a call of `rrf` as a window call. The rankings become its sort order, and [`OPTIONS`] its arguments.
     pub(super) fn fusion_call(&mut self, call: &ast::Function) -> Result<WindowCall> {
         let ast::FunctionArguments::List(list) = &call.args else {
             return Err(wrong_call());
@@ -140,7 +140,7 @@ impl Binder<'_> {
         })
     }
 
-    /// An argument that is known when the statement is planned.
+    /// Binds an argument whose value must be known at planning time.
     pub(super) fn fixed_argument(
         &mut self,
         e: &ast::Expr,
@@ -177,8 +177,8 @@ impl Binder<'_> {
         })
     }
 
-    /// Takes the call of `rrf` out of `windows`. `rows`: those of the WHERE clause. Ties of `keys` are broken by the
-    /// table's key.
+    /// Removes the `rrf` call from `windows` and turns its rankings into subqueries over `rows`, the rows that pass the
+    /// `WHERE` clause. Adds the table's key to `keys` to break ties.
     pub(super) fn fusion(
         &mut self,
         rows: &mut Rel,

@@ -12,7 +12,7 @@ use sqlparser::ast;
 use super::search::{bigint, compared};
 use super::*;
 
-/// What a query's tail says of the number of rows.
+/// The bound `LIMIT`, `OFFSET` and `FETCH` clauses of a query.
 #[derive(Clone, Default)]
 pub(super) struct Limits {
     pub limit: Option<Expr>,
@@ -25,7 +25,7 @@ impl Limits {
         self.limit.is_some() || self.offset.is_some()
     }
 
-    /// Whether a count is known only while the query runs.
+    /// Whether the limit or the offset is known only at run time, because it has a subquery or calls a routine.
     pub(super) fn is_computed(&self) -> bool {
         let counts = [&self.limit, &self.offset];
         let is_late = |e: &Expr| e.has_subquery() || e.calls_routine();
@@ -33,7 +33,7 @@ impl Limits {
     }
 }
 
-/// A query that returns at most `rows`. `None` if it has a limit of its own, or writes.
+/// Returns a copy of a query with `LIMIT rows` added. Returns `None` if the query already has a limit, or if it writes.
 pub(in crate::bind) fn with_limit(query: &ast::Query, rows: u8) -> Option<Box<ast::Query>> {
     let offset = match &query.limit_clause {
         None => None,
@@ -146,7 +146,7 @@ impl Binder<'_> {
         self.coerce(bound, DataType::Int8)
     }
 
-    /// The query with no more rows than its limits let through.
+    /// Applies `LIMIT`, `OFFSET` and `FETCH` to a query.
     pub(super) fn limited(&mut self, mut query: Query, limits: Limits) -> Result<Query> {
         if !limits.is_some() {
             return Ok(query);

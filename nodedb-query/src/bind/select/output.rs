@@ -35,7 +35,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Projects, removes duplicates, sorts.
+    /// Adds the final operators of a `SELECT`: the projection, `DISTINCT` and `ORDER BY`.
     pub(super) fn finish_select(
         &mut self,
         mut rel: Rel,

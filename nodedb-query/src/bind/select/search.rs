@@ -19,10 +19,10 @@ const OPERATOR_SIZE: usize = 50;
 
 pub(super) type Windows = Vec<(ColumnId, WindowCall)>;
 
-/// What fusion needs to know of the rest of a `SELECT`.
+/// The properties of the enclosing `SELECT` that rank fusion (`rrf`) depends on.
 pub(super) struct Shape<'a> {
     pub has_where: bool,
-    /// It has no grouping, `DISTINCT`, `QUALIFY` or set-returning function.
+    /// Whether the query has no grouping, `DISTINCT`, `QUALIFY` or set-returning function.
     pub is_plain: bool,
     pub limits: &'a Limits,
 }
@@ -73,14 +73,15 @@ pub(super) fn aggregate_of(
     }
 }
 
-/// The position of the last row that the limits admit, and at least `least`; NULL without a limit.
+/// Builds an expression for the position of the last row that `LIMIT` and `OFFSET` return, raised to at least `least`. It
+/// is NULL if there is no limit.
 pub(super) fn page_end(limits: &Limits, least: i64) -> Expr {
     let count = |e: &Option<Expr>| e.clone().unwrap_or(null(DataType::Int8));
     let arguments = vec![count(&limits.limit), count(&limits.offset), bigint(least)];
     call(&PAGE_END, arguments, DataType::Int8)
 }
 
-/// The table that a relation reads, if it is that table under conditions and row policies.
+/// Returns the scan if the relation is a single table with nothing but filters and row policies above it.
 pub(super) fn sole_table(rel: &Rel) -> Option<&Scan> {
     match rel {
         Rel::Scan(scan) => Some(scan),
@@ -147,7 +148,7 @@ impl Binder<'_> {
         column.map(Some).map_err(|failure| self.at(failure, span))
     }
 
-    /// Takes these calls out of `windows`, and adds their columns to the relation.
+    /// Removes the `rrf` and `facet` calls from `windows`, and adds their result columns to the relation.
     pub(super) fn search(
         &mut self,
         mut rel: Rel,
@@ -183,7 +184,7 @@ impl Binder<'_> {
         Ok(rel)
     }
 
-    /// A copy of a query's rows, with scans of its own.
+    /// Copies a query's relation, giving each scan in the copy a new id.
     pub(super) fn copy_of_rows(&mut self, rel: &mut Rel) -> Result<Rel> {
         own_scans(rel, &mut |scan| scan.hints.is_copied = true);
         let (mut copy, mut numbered) = (rel.clone(), Ok(()));
@@ -199,7 +200,7 @@ impl Binder<'_> {
         numbered.map(|()| copy)
     }
 
-    /// The relation with more columns.
+    /// Returns the relation with the computed columns `more` appended.
     pub(super) fn extended(&self, mut rel: Rel, more: Vec<(ColumnId, Expr)>) -> Rel {
         self.attach_extras(&mut rel);
         let kept = visible(&rel).into_iter();
@@ -210,8 +211,8 @@ impl Binder<'_> {
         }
     }
 
-    /// A value of the only row of a relation, as a subquery that is evaluated before the query. Fails with 0A000 if
-    /// that is not possible, or if another copy of the rows could differ. `what`: the feature that needs it.
+    /// Builds a scalar subquery that computes `value` from the single row of `rel` before the main query runs. Fails with
+    /// 0A000 if that is not possible, or if the relation is volatile. `what` names the feature in the error.
     pub(super) fn scalar(&mut self, rel: Rel, value: Expr, what: &str) -> Result<Expr> {
         let column = (self.column_id(), value.data_type());
         let mut rel = Rel::Project {
@@ -239,7 +240,7 @@ impl Binder<'_> {
         })))
     }
 
-    /// An aggregate over all rows of a relation, as such a subquery.
+    /// Builds a scalar subquery that computes an aggregate over all rows of `rel` before the main query runs.
     pub(super) fn total(&mut self, rel: Rel, call: AggregateCall, what: &str) -> Result<Expr> {
         let (id, returns) = (self.column_id(), call.returns);
         let rel = Rel::Aggregate {

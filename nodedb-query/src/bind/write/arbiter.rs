@@ -24,7 +24,8 @@ struct Target {
 }
 
 impl Binder<'_> {
-    /// Whether it is the primary key that is meant, and the unique indexes that are.
+    /// Infers the arbiters of an `ON CONFLICT` target. Returns whether the primary key matches, and the unique indexes that
+    /// match.
     pub(super) fn arbiters(
         &mut self,
         written: &super::Target,

@@ -7,7 +7,7 @@ use sqlparser::ast;
 
 use crate::bind::row::row_of;
 
-/// Columns that a statement changes, with those that are generated from them.
+/// Extends the list of assigned columns with the generated columns that depend on them.
 pub(super) fn with_generated(
     mut assigned: Vec<usize>,
     generated: &[(usize, Expr)],
@@ -26,7 +26,7 @@ pub(super) fn with_generated(
     assigned
 }
 
-/// `SET (a, b) = (x, y)` as one assignment each.
+/// Flattens a `SET` list, splitting `SET (a, b) = (x, y)` into one assignment per column.
 pub(super) fn single_assignments(
     list: &[ast::Assignment],
 ) -> Result<Vec<(&ast::ObjectName, &ast::Expr)>> {

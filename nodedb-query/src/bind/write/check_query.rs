@@ -22,7 +22,8 @@ fn needs_query(condition: &Expr) -> bool {
 }
 
 impl Conditions {
-    /// Takes the checks of row policies if one needs a query. Returns the checks that run row by row.
+    /// Moves all row policy checks into these conditions if any of them needs a query. Returns the checks that remain to be
+    /// run row by row.
     pub fn take_policies(&mut self, rows: Checked, policies: Vec<RowCheck>) -> Vec<RowCheck> {
         if !policies.iter().any(|(_, e)| needs_query(e)) {
             return policies;
@@ -33,7 +34,8 @@ impl Conditions {
         vec![(None, Expr::bool(true))]
     }
 
-    /// The same for the condition of the existing rows that an upsert may change.
+    /// Takes over the row policy condition on the existing rows that an upsert may change, if it needs a query. Otherwise
+    /// returns the condition, to be checked row by row.
     pub fn take_allowed(&mut self, allowed: Expr) -> Option<Expr> {
         if !needs_query(&allowed) {
             return Some(allowed);
@@ -43,7 +45,7 @@ impl Conditions {
         None
     }
 
-    /// Those of updated rows, for rows that an `UPDATE` inserts into another partition.
+    /// Copies the conditions on updated rows so that they apply to the rows that an `UPDATE` moves into another partition.
     pub fn of_moved_rows(&self) -> Conditions {
         let all = self.0.iter().cloned();
         Conditions(
@@ -59,7 +61,7 @@ impl Conditions {
 }
 
 impl Binder<'_> {
-    /// One query for each kind of row that has conditions.
+    /// Builds one check query for each kind of written row that has conditions.
     pub(super) fn check_queries(
         &mut self,
         scan: &Scan,

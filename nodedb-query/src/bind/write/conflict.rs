@@ -20,11 +20,11 @@ use crate::bind::name::{NamedRelation, Scope};
 
 #[derive(Clone)]
 pub(super) struct Conflict {
-    /// The clause names its constraints. Without that, it is about all of them.
+    /// Whether the clause has a conflict target. Without one, it applies to all unique constraints.
     pub has_target: bool,
-    /// In the primary key.
+    /// Whether the clause handles conflicts on the primary key.
     pub by_key: bool,
-    /// In these unique indexes.
+    /// The unique indexes on which the clause handles conflicts.
     pub indexes: Arc<[Arc<Index>]>,
     pub action: Action,
 }
@@ -36,16 +36,16 @@ pub(super) enum Action {
     Update {
         condition: Option<Expr>,
         assignments: Vec<(usize, Expr)>,
-        /// Columns of the row that is there, then those of the proposed one.
+        /// The column ids of the existing row, followed by those of the proposed row.
         columns: Vec<ColumnId>,
-        /// Row policies of the row that is there, and of what becomes of it.
+        /// The row policy condition that the existing row must satisfy. `policies` has the checks for the updated row.
         allowed: Option<Expr>,
         policies: Vec<RowCheck>,
     },
 }
 
 impl Conflict {
-    /// That of a statement without the clause.
+    /// Returns the conflict handling of a statement without `ON CONFLICT`: a conflict is an error.
     pub fn none() -> Conflict {
         Conflict {
             has_target: true,
@@ -60,7 +60,7 @@ impl Conflict {
         matches!(&self.action, Action::Update { condition, .. } if condition.is_some())
     }
 
-    /// Columns that it changes of a row that is there.
+    /// Returns the columns that `DO UPDATE` assigns in the existing row. Empty for other actions.
     pub fn assigned(&self) -> Vec<usize> {
         match &self.action {
             Action::Fail | Action::Nothing => Vec::new(),

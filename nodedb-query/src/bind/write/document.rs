@@ -16,14 +16,15 @@ use crate::bind::{Binder, document, type_of};
 /// What makes an object of names and values.
 const OBJECT: &str = "jsonb_build_object";
 
-/// What the columns of an INSERT are: `Some` for a field of the document, whose position they then have.
+/// For each target of an `INSERT`, the field name if it is a document field, or `None` if it is a column. A field's target
+/// position is that of the document column.
 pub(super) type Fields = Vec<Option<String>>;
 
 fn text(value: &str) -> Expr {
     Expr::Constant(Value::Text(value.to_owned()), DataType::Text(None))
 }
 
-/// The types of what an INSERT gives; a literal for a field is text.
+/// Returns the expected type of each value of an `INSERT`. A literal for a document field is read as text.
 pub(super) fn types_into(
     collection: &Collection,
     targets: &[usize],
@@ -102,7 +103,8 @@ impl AssignedPath {
 }
 
 impl Binder<'_> {
-    /// A row whose document is given as a whole, or by fields.
+    /// Fills the column values `given` of an inserted row from a whole document or from individual fields. `at` is the
+    /// position of the document column.
     pub(super) fn document_row(
         &mut self,
         collection: &Collection,
@@ -234,8 +236,8 @@ impl Binder<'_> {
         Ok(Some((column, parts, Expr::column(id, DataType::Jsonb))))
     }
 
-    /// `SET a.b = value` and `UNSET a.b`: what becomes of the column that has the field. True where it was one.
-    /// [`Binder::remove_fields`] follows for all `paths`.
+    /// Binds `SET a.b = value` or `UNSET a.b` as an assignment to the column that contains the field. Returns false if the
+    /// name is not a field. Call [`Binder::remove_fields`] with all `paths` afterwards.
     pub(super) fn assign_field(
         &mut self,
         collection: &Collection,
@@ -281,8 +283,8 @@ impl Binder<'_> {
         Ok(true)
     }
 
-    /// Removes fields after all others are set, and later elements first. So a position in an array means what it meant
-    /// before the statement.
+    /// Applies the `UNSET` paths after all other assignments, removing higher array indexes first. So every array index
+    /// refers to the array as it was before the statement.
     pub(super) fn remove_fields(
         &mut self,
         mut paths: Vec<AssignedPath>,
@@ -314,7 +316,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// `SET document = value`: all fields at once, none of which may be a column.
+    /// Binds `SET document = value`, which replaces all fields at once. Adds a check that no field has the name of a
+    /// column.
     pub(super) fn whole_document(
         &mut self,
         collection: &Collection,

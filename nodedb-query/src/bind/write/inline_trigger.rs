@@ -130,8 +130,8 @@ fn expression(body: &Body, id: SqlId) -> Option<ast::Expr> {
 }
 
 impl Binder<'_> {
-    /// The assignments of an UPDATE after its `BEFORE` row triggers; `None` if it has none, or they must be interpreted.
-    /// `assigned`: as for [`Binder::triggers`].
+    /// Inlines the `BEFORE` row triggers of an `UPDATE` and returns the resulting assignments. Returns `None` if there are
+    /// no such triggers, or if they must be interpreted. `assigned` is as for [`Binder::triggers`].
     pub(super) fn inline_triggers(
         &mut self,
         scan: &Scan,

@@ -19,7 +19,7 @@ type Changed<'a> = (
 );
 
 impl WriteTemplate {
-    /// The table and its partitions.
+    /// Returns the ids of the target table and its partitions.
     pub(in crate::bind) fn collections(&self) -> Vec<CollectionId> {
         let leaves = self
             .partitions
@@ -127,7 +127,8 @@ impl WriteTemplate {
             .is_some_and(Triggers::is_row_by_row)
     }
 
-    /// The plan of a write whose rows pass triggers first. `given_rows`: rows to insert in place of its `VALUES`.
+    /// Plans a write whose rows go through triggers first, one row at a time. `given_rows`, if set, are inserted instead of
+    /// the statement's `VALUES`.
     pub(super) fn row_by_row(
         &self,
         checks: &Arc<Checks>,
@@ -143,7 +144,7 @@ impl WriteTemplate {
         )
     }
 
-    /// The plan of a write whose input is there already, in the form that its sink takes.
+    /// Plans a write whose input `batches` are already computed, in the layout that the write's sink expects.
     pub(super) fn with_input(&self, batches: Vec<RecordBatch>, given: &Given<'_>) -> Result<Plan> {
         let checks = &self.checks(given)?;
         if self.is_row_by_row() {
@@ -153,7 +154,7 @@ impl WriteTemplate {
         self.plan(WriteSource::Ready { batches, sink }, arbiters, given)
     }
 
-    /// All that the write reads or is given, in the form that its sink takes.
+    /// Returns the input of the write, either given rows or a planned read, in the layout that the write's sink expects.
     pub(super) fn input(&self, given: &Given<'_>) -> Result<Input> {
         let read =
             |query| Ok::<_, Failure>(Input::Read(Box::new(access::plan_query(query, given)?)));
@@ -268,7 +269,7 @@ impl WriteTemplate {
         }))
     }
 
-    /// What new rows must satisfy.
+    /// Returns the checks that new rows must pass, including those of row policies.
     pub(super) fn checks(&self, given: &Given<'_>) -> Result<Arc<Checks>> {
         self.checks_with(&self.policies, given)
     }
@@ -311,7 +312,8 @@ impl WriteTemplate {
         }
     }
 
-    /// What is done at a row with the same primary key, and at one with the same values in a unique index.
+    /// Plans `ON CONFLICT`. Returns the action for a conflict on the primary key, and the arbiters for conflicts in unique
+    /// indexes.
     pub(super) fn on_conflict(
         &self,
         conflict: &Conflict,
@@ -508,7 +510,8 @@ impl WriteTemplate {
     }
 }
 
-/// The condition of an UPDATE or DELETE that reads nothing but the rows that it changes, and leaves their keys alone.
+/// Returns the condition of an `UPDATE` or `DELETE`, if the statement reads only the rows that it changes and does not
+/// change their keys.
 pub(super) fn own_condition(
     rel: &Rel,
     scan: &Scan,

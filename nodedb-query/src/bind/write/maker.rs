@@ -24,7 +24,7 @@ enum Cell {
     Computed(Expr),
 }
 
-/// Makes rows of a collection.
+/// Builds encoded rows for one table from parameter values, for bulk loads such as `COPY`.
 pub struct RowMaker {
     collection: Arc<Collection>,
     types: Vec<DataType>,
@@ -40,19 +40,19 @@ pub struct RowMaker {
     row: Vec<u8>,
 }
 
-/// A row that has been made.
+/// An encoded row built by a `RowMaker`, with its key and shard.
 #[derive(Debug, Clone, Copy)]
 pub struct NewRow<'a> {
     pub shard: ShardId,
-    /// As in [`RowWrite`].
+    /// The row's key, encoded as in [`RowWrite`].
     pub key: &'a [u8],
     pub row: &'a [u8],
-    /// Of all columns, unless it was made of their bytes.
+    /// The values of all columns. `None` if the row was built from already encoded cells.
     pub values: Option<&'a [Value]>,
 }
 
 impl Bound {
-    /// For an `INSERT` of one row of values.
+    /// Creates a `RowMaker` from this statement, which must be an `INSERT` of one row of values.
     pub fn row_maker(&self, environment: Environment) -> Result<RowMaker> {
         let has_values = matches!(&self.template, Template::Write(write) if matches!(write.kind, WriteKind::Rows { .. }));
         if self.calls_routines() && !(self.holds_rows() && has_values) {
@@ -66,13 +66,13 @@ impl Bound {
         }
     }
 
-    /// Whether it is a write that fires triggers, keeps a history or routes rows to partitions. The rows that its [`RowMaker`] makes are then
-    /// not completed or checked, and must be written by [`Bound::plan_rows`].
+    /// Whether this statement is a write that fires triggers, keeps a history or routes rows to partitions. If so, its
+    /// [`RowMaker`] does not complete or check rows, and they must be written with [`Bound::plan_rows`].
     pub fn holds_rows(&self) -> bool {
         matches!(&self.template, Template::Write(write) if write.holds_rows())
     }
 
-    /// Plans such an `INSERT` for encoded rows from its [`RowMaker`].
+    /// Plans this `INSERT` with encoded rows from its [`RowMaker`] as the input.
     pub fn plan_rows<'a>(
         &self,
         rows: impl Iterator<Item = &'a [u8]>,
@@ -103,7 +103,7 @@ impl Bound {
         }
     }
 
-    /// What the `ON CONFLICT` of such an `INSERT` does with a row that has the same key.
+    /// Returns the `ON CONFLICT` action that this `INSERT` takes when a row with the same key exists.
     pub fn on_conflict(&self, environment: &Environment) -> Result<OnConflict> {
         let Template::Write(write) = &self.template else {
             return Err(no_insert());
@@ -185,9 +185,9 @@ impl WriteTemplate {
 }
 
 impl RowMaker {
-    /// Makes a row from the values of the parameters, which are taken: they are NULL afterwards.
+    /// Builds a row from the parameter values. The values are moved out of `given`, leaving NULLs.
     ///
-    /// Fails with 23502, 22001, 22003 and the like when the row does not fit the collection.
+    /// Fails with 23502, 22001, 22003 or a similar SQLSTATE if the row does not fit the table.
     pub fn make(&mut self, given: &mut [Value]) -> Result<NewRow<'_>> {
         self.begin(given)?;
         self.complete(given)
@@ -217,8 +217,8 @@ impl RowMaker {
         Ok(())
     }
 
-    /// The second step: defaults, generated columns and checks. If it is interrupted, another call goes on with the
-    /// defaults that are not computed yet.
+    /// Finishes the row that `begin` started: computes defaults and generated columns, and runs the checks. After an
+    /// interruption, another call resumes with the remaining defaults.
     pub fn complete(&mut self, given: &mut [Value]) -> Result<NewRow<'_>> {
         if self.values.len() < self.cells.len() {
             let all = Given::new(given, &self.environment);
@@ -254,7 +254,8 @@ impl RowMaker {
         }
     }
 
-    /// Moves the maker out, for another thread. What stays behind is to be replaced by it afterwards.
+    /// Moves the maker out for use on another thread, and leaves a placeholder. The caller must put the maker back
+    /// afterwards.
     pub fn take(&mut self) -> RowMaker {
         let blank = RowMaker {
             collection: self.collection.clone(),
@@ -271,8 +272,8 @@ impl RowMaker {
         std::mem::replace(self, blank)
     }
 
-    /// Whether [`RowMaker::make_of_cells`] may be used: nothing is computed or checked but NOT NULL, and columns that
-    /// are not given are NULL.
+    /// Whether [`RowMaker::make_of_cells`] can be used. It can if nothing is computed, `NOT NULL` is the only check, and
+    /// omitted columns default to NULL.
     pub fn takes_cells(&self) -> bool {
         let is_plain = |cell: &Cell| matches!(cell, Cell::Given(_) | Cell::Constant(Value::Null));
         self.checks.is_only_not_null() && self.cells.iter().all(is_plain)

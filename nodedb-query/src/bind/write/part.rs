@@ -22,8 +22,8 @@ use crate::bind::{Binder, type_of};
 type InsertedRows = (Vec<usize>, Vec<Vec<Expr>>);
 
 impl Binder<'_> {
-    /// The column of which an assignment names a part, and its new value. `None` if it names no such part. `earlier`:
-    /// the assignments to parts before it.
+    /// Binds an assignment to an array element or a row field. Returns the column's position and its whole new value, or
+    /// `None` if the target is neither. `earlier` holds the preceding assignments of this kind.
     pub(super) fn assign_part(
         &mut self,
         scan: &Scan,
@@ -63,8 +63,8 @@ impl Binder<'_> {
         )))
     }
 
-    /// The rows of an `INSERT` whose list of columns names parts, with one value for each of the columns that it returns.
-    /// `None` if the list names no part.
+    /// Binds the rows of an `INSERT` whose column list names array elements or row fields, combining them into one value
+    /// per column. Returns `None` if the list has only whole columns.
     pub(super) fn inserted_parts(
         &mut self,
         names: &[ast::ObjectName],

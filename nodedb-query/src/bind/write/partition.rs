@@ -33,7 +33,7 @@ use super::{WriteKind, WriteTemplate, instantiate, with_generated};
 use crate::bind::Binder;
 use crate::bind::partition::relation_over;
 
-/// The writes of the leaves of one statement.
+/// The per-partition writes of one statement on a partitioned table.
 pub(super) struct LeafWrites {
     /// That of the partitioned table.
     scan: Scan,
@@ -195,7 +195,8 @@ fn depends_on(level: &Level, columns: &[ColumnId]) -> bool {
 }
 
 impl Binder<'_> {
-    /// Lets a write to a partition check its bounds. No row may be stored in a partitioned table itself.
+    /// Adds the partition constraint to the checks of a write. For a partitioned table itself the check is always false,
+    /// because only its partitions store rows.
     pub(super) fn add_partition_constraint(&mut self, write: &mut WriteTemplate) -> Result<()> {
         let table = &write.collection;
         let condition = match write.command {
@@ -208,7 +209,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// `queried`: the conditions of the write's check queries.
+    /// Derives a write for each leaf partition from the write on the partitioned table. `queried` holds the conditions of
+    /// that write's check queries.
     pub(super) fn leaf_writes(
         &mut self,
         of: &WriteTemplate,
@@ -418,7 +420,7 @@ fn write_of(plan: Plan) -> Result<WritePlan> {
 }
 
 impl WriteTemplate {
-    /// The plan of a write to a partitioned table. `rows`: those to insert in place of its `VALUES`.
+    /// Plans a write to a partitioned table. `rows`, if set, are inserted instead of the statement's `VALUES`.
     pub(super) fn over_partitions(
         &self,
         leaves: &Arc<LeafWrites>,

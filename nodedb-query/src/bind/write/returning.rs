@@ -91,7 +91,8 @@ impl Binder<'_> {
         Ok((Some(Arc::new(returning)), columns))
     }
 
-    /// The columns of what the target, which is the first relation of the scope, is joined with.
+    /// Returns the columns of the relations that a write's target is joined with. The target is the first relation in
+    /// `scope`.
     pub(super) fn joined_columns(&self, scope: &Scope) -> Vec<(ColumnId, DataType)> {
         let columns = scope.relations.iter().skip(1).flat_map(|r| &r.columns);
         let columns = columns.filter(|c| !self.merged_values.contains_key(&c.id));

@@ -65,8 +65,8 @@ struct Definition {
     reads: Vec<ColumnId>,
 }
 
-/// For each column of a view, whether it can be written. Fails with 55000 if the view is not automatically updatable;
-/// the detail says why. `command`: `DELETE` needs no column that can be written.
+/// Returns, for each column of a view, whether it can be written. Fails with 55000 if the view is not automatically
+/// updatable; the detail says why. If `command` is `DELETE`, the view needs no writable column.
 pub fn updatable_columns(
     view: &Arc<View>,
     command: Command,
@@ -127,7 +127,8 @@ impl Target {
         checks
     }
 
-    /// The table's columns that the view's first columns are, as far as they can be written. `None` for a table.
+    /// Returns the table positions of the view's leading columns, up to the first one that cannot be written. Returns
+    /// `None` if the target is a table.
     pub fn leading_columns(&self) -> Option<Vec<usize>> {
         let positions = self.views.first()?.positions.iter();
         Some(positions.map_while(|position| *position).collect())
@@ -143,7 +144,7 @@ impl Target {
         self.check_once(&positions.collect::<Result<Vec<_>>>()?)
     }
 
-    /// The column list of an `INSERT` into a view, with the table's names.
+    /// Translates the column list of an `INSERT` into a view to the column names of the base table.
     pub fn inserted_names(&self, columns: &[ast::ObjectName]) -> Result<Vec<ast::ObjectName>> {
         let mut names = columns.to_vec();
         let mut positions = Vec::new();
@@ -157,7 +158,7 @@ impl Target {
         Ok(names)
     }
 
-    /// The `SET` list of a write to a view, with the table's names on the left sides.
+    /// Translates the targets in the `SET` list of a write to a view to the column names of the base table.
     pub fn assigned_names(&self, list: &[ast::Assignment]) -> Result<Vec<ast::Assignment>> {
         let mut list = list.to_vec();
         for assignment in &mut list {
@@ -254,7 +255,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The relation that is written, under its name in the statement.
+    /// Resolves the table or view that a statement writes to, under its alias if it has one.
     pub(super) fn target(
         &mut self,
         name: &ast::ObjectName,
@@ -303,7 +304,8 @@ impl Binder<'_> {
         Ok(target)
     }
 
-    /// The history of a target, in its place. Fails with 42809 if it has none, and with 42501 unless the role may erase it.
+    /// Returns a write target for the history of the table `of`. Fails with 42809 if the table has no history, and with
+    /// 42501 unless the role may erase it.
     pub(super) fn history_target(&mut self, of: &Target) -> Result<Target> {
         let table = &of.scan.collection;
         let history = table.history().filter(|_| !of.is_view());
@@ -560,7 +562,7 @@ impl Binder<'_> {
         bound
     }
 
-    /// Fails with 42501 unless the target may be written in this way. `columns`: of its table.
+    /// Fails with 42501 unless the role has the privilege `how` on the target. `columns` are positions in the base table.
     pub(super) fn may_write_target(
         &mut self,
         target: &Target,
@@ -574,8 +576,8 @@ impl Binder<'_> {
         self.as_writer_of(target, |binder| binder.may_write(table, how, columns))
     }
 
-    /// A statement that reads a view's columns reads all that the view's query names. Call this once all of the
-    /// statement's expressions are bound.
+    /// If the statement reads a column of a target view, marks all columns that the view's query references as read. Call
+    /// this after all of the statement's expressions are bound.
     pub(super) fn read_through_views(&mut self, target: &Target) {
         for level in &target.views {
             if self.has_named(&level.columns) {

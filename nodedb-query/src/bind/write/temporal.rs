@@ -8,7 +8,8 @@ use nodedb_expr::function::compare::CompareOp;
 use super::*;
 
 impl Binder<'_> {
-    /// Restricts the rows of a write to a portion, and returns its ends. `assignments`: those of an update.
+    /// Restricts a write to the rows that overlap its `FOR PORTION OF` range, and returns the range's start and end.
+    /// `assignments` is the `SET` list of an `UPDATE`.
     pub(super) fn portion(
         &mut self,
         target: &Target,

@@ -28,7 +28,8 @@ pub(in crate::bind) struct Versions {
 }
 
 impl Versions {
-    /// Whether a column is of the new row, and its position.
+    /// Locates a column id in the `OLD` or `NEW` row. Returns `true` for `NEW` or `false` for `OLD`, and the column's
+    /// position.
     pub fn find(&self, id: ColumnId) -> Option<(bool, usize)> {
         let position = |row: &[ColumnId]| row.iter().position(|known| *known == id);
         let new = position(&self.new).map(|at| (true, at));
@@ -36,8 +37,8 @@ impl Versions {
     }
 }
 
-/// The text that is stored for the `WHEN` of a new trigger. Fails with the SQLSTATE that PostgreSQL gives for a condition
-/// that cannot stand there.
+/// Validates the `WHEN` condition of a new trigger and returns the text to store. An invalid condition fails with the same
+/// SQLSTATE as in PostgreSQL.
 pub fn trigger_condition(
     table: &Collection,
     trigger: &Definition,
@@ -91,7 +92,7 @@ pub fn truncate_triggers(
         .transpose()
 }
 
-/// An async trigger, once for each of its events.
+/// Plans an asynchronous trigger. Returns one planned trigger for each event that it fires on.
 pub fn async_trigger(
     table: &Collection,
     definition: &Arc<Trigger>,
@@ -113,7 +114,7 @@ pub fn async_trigger(
     Ok(definition.events.iter().map(planned).collect())
 }
 
-/// The triggers for one execution.
+/// Prepares the triggers for one execution by constant-folding their `WHEN` conditions.
 pub(super) fn fold(triggers: &Arc<Triggers>, given: &Given<'_>) -> Result<Arc<Triggers>> {
     if triggers
         .all
@@ -141,8 +142,8 @@ pub(super) fn is_fired(trigger: &Trigger, event: Event, assigned: &[usize]) -> b
 }
 
 impl Binder<'_> {
-    /// The triggers of a write that can cause `events`. `assigned`: the columns that it sets in existing rows, with the
-    /// generated columns that follow from them. `are_inlined`: its `BEFORE` row triggers have become assignments.
+    /// Binds the triggers that a write can fire for `events`. `assigned` lists the columns that it updates, including
+    /// dependent generated columns. `are_inlined` means that the `BEFORE` row triggers have already become assignments.
     pub(super) fn triggers(
         &mut self,
         table: &Collection,
@@ -191,7 +192,7 @@ impl Binder<'_> {
         })
     }
 
-    /// A write needs the call channel if its referential actions can fire triggers.
+    /// Marks the statement as calling routines if its foreign key actions can fire triggers.
     pub(super) fn note_cascades(
         &mut self,
         table: &Collection,
@@ -296,7 +297,8 @@ impl Binder<'_> {
         Ok((Versions { old, new }, scope))
     }
 
-    /// Binds a `WHEN`, which sees nothing of the statement. Its names without a schema are in `public`.
+    /// Binds a trigger's `WHEN` condition, which cannot reference the enclosing statement. Unqualified names resolve in
+    /// `public`.
     pub(in crate::bind) fn when(
         &mut self,
         table: &Collection,

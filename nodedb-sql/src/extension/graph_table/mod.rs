@@ -25,16 +25,16 @@ pub struct PathPattern {
     pub variable: Option<Ident>,
     pub selector: Option<Selector>,
     pub mode: PathMode,
-    /// One more than there are edges. Edge `i` lies between the vertices `i` and `i + 1`.
+    /// The vertex patterns, one more than there are edges. Edge `i` lies between vertices `i` and `i + 1`.
     pub vertices: Vec<ElementPattern>,
     pub edges: Vec<EdgePattern>,
 }
 
-/// What stands in `(…)` or `[…]`.
+/// The contents of a vertex pattern `(…)` or an edge pattern `[…]`.
 #[derive(Debug, Clone, Default)]
 pub struct ElementPattern {
     pub variable: Option<Ident>,
-    /// The element needs one of these. Empty: any label.
+    /// The labels of which the element must have at least one. Empty matches any label.
     pub labels: Vec<Ident>,
     pub condition: Option<Expr>,
 }
@@ -65,14 +65,14 @@ pub enum Direction {
     Any,
 }
 
-/// What a path may repeat.
+/// The path mode, which decides whether a path may repeat edges or vertices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PathMode {
-    /// Edges and vertices.
+    /// A path may repeat edges and vertices.
     Walk,
-    /// Vertices, but no edge.
+    /// A path may repeat vertices, but not edges.
     Trail,
-    /// No vertex.
+    /// A path may not repeat any vertex.
     Acyclic,
 }
 
@@ -87,7 +87,7 @@ pub enum Selector {
 impl Direction {
     pub(crate) const ALL: [Direction; 3] = [Direction::Right, Direction::Left, Direction::Any];
 
-    /// What stands before and after `[…]`.
+    /// Returns the arrow parts that are written before and after the `[…]` of an edge pattern.
     pub fn arrows(self) -> [&'static str; 2] {
         match self {
             Direction::Right => ["-", "->"],

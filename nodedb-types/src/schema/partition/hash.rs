@@ -22,7 +22,7 @@ pub fn is_hashable(data_type: DataType) -> bool {
     )
 }
 
-/// NULLs are left out.
+/// Hashes the partition key values of a row. NULLs are skipped.
 pub(super) fn of_row(values: &[Value]) -> Result<u64> {
     let mut all = 0u64;
     for value in values.iter().filter(|value| !value.is_null()) {

@@ -7,7 +7,7 @@ use super::{DataType, Element};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum CatalogType {
-    /// Four bytes without a sign.
+    /// `oid`, an unsigned four-byte integer.
     Oid,
     Oids,
     /// `"char"`, one byte.
@@ -23,11 +23,11 @@ pub enum CatalogType {
     Numbers(DataType),
     /// An OID that is read and shown as the name of its object.
     Registered(Registry),
-    /// An array of those. Only relations and types have one.
+    /// An array of an object identifier type. Only `regclass` and `regtype` have array types.
     AllRegistered(Registry),
 }
 
-/// What an object identifier type such as `regclass` identifies.
+/// The kind of object that an object identifier type such as `regclass` refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Registry {
     Relation,
@@ -92,7 +92,7 @@ impl CatalogType {
         CatalogType::all().find(|known| known.oid() == oid)
     }
 
-    /// By its name in `pg_type`.
+    /// Looks up a type by its name in `pg_type`.
     pub fn named(name: &str) -> Option<CatalogType> {
         CatalogType::all().find(|known| known.catalog_name() == name)
     }
@@ -133,7 +133,7 @@ impl CatalogType {
         }
     }
 
-    /// Bytes that a value takes, as `pg_type` says.
+    /// The size of a value in bytes, as in `pg_type.typlen`. -1 for types of variable length.
     pub fn typlen(self) -> i16 {
         match self {
             CatalogType::Char => 1,

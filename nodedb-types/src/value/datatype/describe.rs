@@ -10,8 +10,8 @@ use crate::geo::{Kind, SRID_WGS84, Subtype};
 
 use crate::value::{DataType, Element};
 
-/// OIDs of the types. Built-in ones are PostgreSQL's; those of extensions, which PostgreSQL gives
-/// out at run time, are fixed here above its last built-in one.
+/// The OIDs of the types. Built-in types have PostgreSQL's OIDs. Extension types, whose OIDs PostgreSQL assigns at run
+/// time, have fixed OIDs above its last built-in one.
 pub mod oid {
     pub const BOOL: u32 = 16;
     pub const BYTEA: u32 = 17;
@@ -33,7 +33,7 @@ pub mod oid {
     pub const VECTOR: u32 = 16385;
     pub const GEOMETRY: u32 = 16386;
     pub const GEOGRAPHY: u32 = 16387;
-    /// That of the array type is one more, also for `sparsevec`.
+    /// The OID of `halfvec`. For both `halfvec` and `sparsevec`, the OID of the array type is one higher.
     pub const HALFVEC: u32 = 16400;
     pub const SPARSEVEC: u32 = 16402;
     pub const CITEXT: u32 = 16410;
@@ -47,7 +47,8 @@ pub mod oid {
         FIRST_USER + 2 * id.0
     }
 
-    /// The catalog object that defines a type or the elements of an array type.
+    /// Returns the id of the catalog object that defines the type with this OID, or its element type. `None` for a built-in
+    /// type.
     pub fn object_of(oid: u32) -> Option<crate::CollectionId> {
         Some(crate::CollectionId(oid.checked_sub(FIRST_USER)? / 2))
     }
@@ -166,8 +167,8 @@ impl DataType {
         }
     }
 
-    /// A short stable name that holds the whole type, such as `varchar(10)` or
-    /// `geography(point)`. [`DataType::from_spelling`] reads it back.
+    /// Returns a short, stable name that encodes the type with its modifiers, such as `varchar(10)` or `geography(point)`.
+    /// [`DataType::from_spelling`] parses it.
     pub fn spelling(&self) -> String {
         match self {
             DataType::Numeric(Some((precision, scale))) => format!("numeric({precision},{scale})"),

@@ -20,7 +20,8 @@ const GAP: i64 = 1 << 48;
 /// leaves room for thousands of them.
 const INNER_GAP: i64 = 1 << 36;
 
-/// Finds the labels of an enum. All versions of an enum are the same type, so any two compare equal.
+/// A handle to one version of an enum's labels. All versions of an enum are the same type, so any two handles compare
+/// equal.
 #[derive(Clone, Copy, Eq, Debug)]
 pub struct Version(pub(super) Handle);
 
@@ -36,7 +37,7 @@ impl Hash for Version {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Label {
-    /// The stored value.
+    /// The number that is stored in rows for this label.
     pub number: i64,
     pub text: Arc<str>,
 }
@@ -47,7 +48,8 @@ pub(super) struct Labels {
     all: Arc<[Label]>,
     /// Positions in `all`, by text.
     by_text: Vec<usize>,
-    /// Those of the newest version of the type. A statement can read a row that was written after it was bound.
+    /// The labels of the newest version of the enum. They are needed because a statement can read a row that was written
+    /// after it was bound.
     newest: Arc<RwLock<Arc<[Label]>>>,
 }
 
@@ -62,7 +64,7 @@ impl Labels {
 pub struct Enum(Pin);
 
 impl Enum {
-    /// `labels` are in the order of their numbers.
+    /// Registers a new enum type. `labels` must be sorted by their numbers.
     pub fn new(oid: u32, name: RelationName, labels: Vec<Label>) -> Enum {
         Enum::registered(oid, name, labels.into(), Arc::default())
     }
@@ -84,7 +86,7 @@ impl Enum {
         Enum(registry::register(oid, Some(name), Body::Enum(labels)))
     }
 
-    /// The next version of the type.
+    /// Registers the next version of the enum, with this name and these labels.
     #[must_use]
     pub fn changed(&self, name: RelationName, labels: Vec<Label>) -> Enum {
         let newest = self.own().newest.clone();
@@ -117,7 +119,7 @@ impl Enum {
         DataType::Logical(self.logical_type())
     }
 
-    /// In their order.
+    /// The enum's labels, in sort order.
     pub fn labels(&self) -> &[Label] {
         &self.own().all
     }
@@ -165,7 +167,8 @@ impl Label {
         Err(Failure::new(SqlState::InvalidName, message).with_detail(detail))
     }
 
-    /// Inserts a label at a position. Fails with 54000 if there are too many, or if its neighbours leave no number.
+    /// Inserts a label at a position. Fails with 54000 if there are too many labels, or if no free number is left between
+    /// its neighbours.
     pub fn insert(labels: &mut Vec<Label>, at: usize, text: &str) -> Result<()> {
         Label::check(text)?;
         if labels.len() >= ENUM_LABELS_MAX {
@@ -191,7 +194,7 @@ impl Label {
 }
 
 impl LogicalType {
-    /// An enum as cores and stored rows know it: without its labels.
+    /// Creates an enum type without its labels, which is the form that cores and stored rows use.
     pub fn unlinked_enum(oid: u32) -> LogicalType {
         LogicalType {
             oid,

@@ -40,7 +40,7 @@ pub enum Datum<T = String, B = Box<[u8]>> {
 }
 
 impl<'a> Datum<&'a str, &'a [u8]> {
-    /// The datum of a type that is stored as `bytea`.
+    /// Returns the bytes of a datum that is stored as `bytea`. Panics for other datums.
     pub fn bytes(self) -> &'a [u8] {
         match self {
             Datum::Bytes(bytes) => bytes,
@@ -49,7 +49,7 @@ impl<'a> Datum<&'a str, &'a [u8]> {
     }
 }
 
-/// A value of a logical type that is not NULL. Its type never has a length.
+/// A non-NULL value of a logical type. The type that it carries never has a length modifier.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct LogicalValue<T = String, B = Box<[u8]>> {
     of: LogicalType,
@@ -66,15 +66,15 @@ pub struct Methods {
     pub receive: fn(&[u8]) -> Result<Datum>,
     /// Returns PostgreSQL's binary form.
     pub send: fn(Datum<&str, &[u8]>) -> Vec<u8>,
-    /// Casts from and to the type, except those from and to text, which every type has.
+    /// The casts from and to the type. Casts from and to text are not listed, because every type has them.
     pub casts: &'static [Cast],
 }
 
-/// A cast that is applied on assignment and on request.
+/// A cast from or to a logical type. It applies on assignment and in an explicit cast.
 pub struct Cast {
     pub from: DataType,
     pub to: DataType,
-    /// Whether it is also applied to the arguments of functions and operators.
+    /// Whether the cast also applies implicitly, to the arguments of functions and operators.
     pub is_implicit: bool,
     /// Converts a value that is not NULL.
     pub convert: fn(&Value) -> Result<Value>,
@@ -98,7 +98,7 @@ impl Cast {
 }
 
 impl DataType {
-    /// The dimensions that a type of vectors declares, or the bits of a bit string.
+    /// The declared length of the type: the dimensions of a vector type, or the number of bits of a bit string type.
     pub fn length(self) -> Option<u32> {
         match self {
             DataType::Vector(dimensions) => dimensions.map(u32::from),
@@ -110,7 +110,7 @@ impl DataType {
         }
     }
 
-    /// The type with another [length](DataType::length). `None` if it cannot have that one.
+    /// Returns the type with the given [length](DataType::length). `None` if the type does not allow that length.
     pub fn with_length(self, length: u32) -> Option<DataType> {
         if !(1..=self.length_max()?).contains(&length) {
             return None;
@@ -124,7 +124,7 @@ impl DataType {
         })
     }
 
-    /// The greatest [length](DataType::length) of a type that can have one.
+    /// The maximum [length](DataType::length) that the type can declare. `None` if it cannot declare a length.
     pub fn length_max(self) -> Option<u32> {
         match self {
             DataType::Vector(_) => Some(VECTOR_DIMENSIONS_MAX as u32),
@@ -273,7 +273,7 @@ impl<T: AsRef<str>, B: AsRef<[u8]>> LogicalValue<T, B> {
         }
     }
 
-    /// The label of an enum value. `None` if its type is not linked to the catalog.
+    /// The label of an enum value. `None` if the value's type is not linked to its definition in the catalog.
     pub fn label(&self) -> Option<std::sync::Arc<str>> {
         Enum::of(self.data_type())?.text(self.number()?)
     }
@@ -286,7 +286,7 @@ impl<T: AsRef<str>, B: AsRef<[u8]>> LogicalValue<T, B> {
         (self.of.methods().output)(self.datum(), out);
     }
 
-    /// PostgreSQL's binary form.
+    /// Encodes the value in PostgreSQL's binary wire format.
     pub fn send(&self) -> Vec<u8> {
         if self.of.is_enum() {
             let mut label = String::new();
@@ -322,7 +322,8 @@ impl<T: AsRef<str>, B: AsRef<[u8]>> LogicalValue<T, B> {
 }
 
 impl Value {
-    /// For a decoder: turns a value of the physical type of `data_type` into one of `data_type`.
+    /// Wraps a decoded physical value as a value of the logical type `data_type`. For other types the value is returned
+    /// unchanged.
     #[inline(always)]
     pub(crate) fn with_type(self, data_type: &DataType) -> Value {
         match (self, data_type.unrounded()) {

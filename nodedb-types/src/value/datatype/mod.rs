@@ -46,8 +46,8 @@ pub enum DataType {
     Float8,
     /// `NUMERIC` or `NUMERIC(precision, scale)`, to 38 digits.
     Numeric(Option<(u8, u8)>),
-    /// `NUMERIC(precision, scale)` of more digits, or with a scale that is negative or above the precision. As with
-    /// [`DataType::Rounded`], only declarations and casts have such a type; values and expressions are open numerics.
+    /// `NUMERIC(precision, scale)` with more than 38 digits, or with a scale that is negative or above the precision. As
+    /// with [`DataType::Rounded`], only declarations and casts have this type; values and expressions are plain `NUMERIC`.
     WideNumeric(u16, i16),
     /// `TEXT`, or `VARCHAR(n)` with its limit in characters.
     Text(Option<u32>),
@@ -60,8 +60,8 @@ pub enum DataType {
     Timestamp,
     TimestampTz,
     Interval,
-    /// `timestamp(n)` and its like, with n fractional digits of a second. Only declarations and casts
-    /// have such a type; values and expressions have the [unrounded](DataType::unrounded) one.
+    /// A time type with a precision, such as `timestamp(n)`, with n fractional digits of a second. Only declarations and
+    /// casts have this type; values and expressions have the [unrounded](DataType::unrounded) type.
     Rounded(Temporal, u8),
     Jsonb,
     /// `VECTOR(n)`; `None` for an expression whose dimension is not known.
@@ -71,7 +71,7 @@ pub enum DataType {
     /// Geometry on the WGS 84 ellipsoid.
     Geography(Option<crate::geo::Kind>),
     Array(Element),
-    /// An enum, or a type that the table of types defines on top of a physical type.
+    /// An enum, or a built-in type that reuses the encoding of a physical type.
     Logical(LogicalType),
     Record(RowType),
 }

@@ -12,7 +12,7 @@ pub enum Physical {
     Int8,
     Float4,
     Float8,
-    /// With precision and scale, if they are declared.
+    /// A `numeric`, with its precision and scale if they are declared.
     Numeric(Option<(u8, u8)>),
     Text,
     Bytea,
@@ -22,7 +22,7 @@ pub enum Physical {
     TimestampTz,
     Interval,
     Jsonb,
-    /// With the number of dimensions, if it is declared.
+    /// A `vector`, with its number of dimensions if that is declared.
     Vector(Option<u16>),
     Geometry,
     Geography,

@@ -25,12 +25,13 @@ use crate::name::RelationName;
 /// Definitions that each thread remembers.
 const CACHED: usize = 16;
 
-/// Identifies one definition in this process.
+/// Identifies the definition of an enum or a row type within this process.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Handle(pub(super) u32);
 
 impl Handle {
-    /// Of a built-in type, and of a type that was read from disk and is not linked to the catalog yet.
+    /// The handle that refers to no definition. Built-in types have it, and so do types that were read from disk and are
+    /// not linked to the catalog yet.
     pub const NONE: Handle = Handle(0);
 }
 
@@ -44,7 +45,7 @@ pub(super) enum Body {
 pub(super) struct Definition {
     pub handle: Handle,
     pub oid: u32,
-    /// `None` for an anonymous row type.
+    /// The type's name. `None` for an anonymous row type.
     pub name: Option<RelationName>,
     pub body: Body,
     /// The hash by which an equal definition finds this one.
@@ -52,7 +53,7 @@ pub(super) struct Definition {
     is_idle: AtomicBool,
 }
 
-/// Keeps the definition of a type in the registry.
+/// A reference that keeps a type's definition alive in the registry.
 #[derive(Clone, Debug)]
 pub struct Pin(pub(super) Arc<Definition>);
 
@@ -78,7 +79,7 @@ thread_local! {
         const { RefCell::new([const { None }; CACHED]) };
 }
 
-/// The definition of a handle. `None` for [`Handle::NONE`] and after it was swept.
+/// Looks up the definition for a handle. `None` for [`Handle::NONE`], and if a sweep has removed the definition.
 pub(super) fn find(handle: Handle) -> Option<Pin> {
     if handle == Handle::NONE {
         return None;

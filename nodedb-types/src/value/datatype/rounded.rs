@@ -10,13 +10,13 @@ use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 use crate::value::Value;
 
-/// The most fractional digits of a second.
+/// The maximum precision of a time type, in fractional digits of a second.
 pub const PRECISION_MAX: u8 = 6;
 
 /// 2000-01-01. Halves of timestamps are rounded away from it, as in PostgreSQL.
 const YEAR_2000_US: i64 = 10_957 * datetime::DAY_US;
 
-/// The types that can have a precision.
+/// The date and time types that can declare a precision.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Temporal {
     Time,
@@ -46,14 +46,14 @@ impl Temporal {
         }
     }
 
-    /// The name with the precision behind its first word: `time(3) with time zone`.
+    /// Returns the type's name with the precision after its first word, such as `time(3) with time zone`.
     pub(super) fn name(self, digits: u8) -> String {
         let name = self.data_type().plain_name();
         let (first, rest) = name.split_at(name.find(' ').unwrap_or(name.len()));
         format!("{first}({digits}){rest}")
     }
 
-    /// `atttypmod`. That of an interval also has a mask of its fields, which are all here.
+    /// Returns the `atttypmod` for this precision. For an interval it also contains the field mask, with all fields set.
     pub(super) fn modifier(self, digits: u8) -> i32 {
         match self {
             Temporal::Interval => 0x7FFF << 16 | i32::from(digits),
@@ -63,14 +63,15 @@ impl Temporal {
 }
 
 impl DataType {
-    /// The type with so many fractional digits of a second. `None` if it has no such precision.
+    /// Returns the type with `digits` fractional digits of a second. `None` if the type does not allow that precision.
     pub fn with_precision(self, digits: u8) -> Option<DataType> {
         let mut all = Temporal::ALL.into_iter();
         let of = all.find(|of| of.data_type() == self.unrounded())?;
         (digits <= PRECISION_MAX).then_some(DataType::Rounded(of, digits))
     }
 
-    /// The type without a precision of seconds, or that of a [`DataType::WideNumeric`]. Other modifiers stay.
+    /// Returns the type without its fractional-second precision. A [`DataType::WideNumeric`] becomes a plain `numeric`.
+    /// Other modifiers are kept.
     #[inline]
     pub const fn unrounded(self) -> DataType {
         match self {
@@ -82,7 +83,7 @@ impl DataType {
 }
 
 impl Value {
-    /// A time, timestamp or interval with at most so many fractional digits of a second.
+    /// Rounds a time, timestamp or interval to at most `digits` fractional digits of a second.
     pub(crate) fn rounded(self, digits: u8) -> Result<Value> {
         let of_timestamp = |micros: i64| match datetime::is_finite(micros) {
             true => nearest(micros - YEAR_2000_US, digits)

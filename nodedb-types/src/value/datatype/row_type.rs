@@ -25,11 +25,11 @@ pub struct RowType {
 pub struct Field {
     pub name: String,
     pub data_type: DataType,
-    /// Its position in the bytes of a value. A dropped attribute of a composite type leaves a gap.
+    /// The field's column position in an encoded row value. A dropped attribute of a composite type leaves a gap.
     pub slot: usize,
 }
 
-/// The fields of a row type, and what follows from them.
+/// The fields of a row type, and the properties that are derived from them.
 #[derive(Debug)]
 pub(super) struct Fields {
     all: Arc<[Field]>,
@@ -142,12 +142,12 @@ impl RowType {
         }
     }
 
-    /// A type without a name. Fails with 54011 for too many fields, and with 54001 if rows are nested too deeply.
+    /// Creates an anonymous row type. Fails with 54011 for too many fields, and with 54001 if rows are nested too deeply.
     pub fn anonymous(fields: impl IntoIterator<Item = (String, DataType)>) -> Result<RowType> {
         RowType::registered(oid::RECORD, None, in_order(fields))
     }
 
-    /// One version of a composite type. The slots of `fields` ascend.
+    /// Registers one version of a composite type. `fields` must be sorted by their slots.
     pub fn composite(oid: u32, name: &RelationName, fields: Vec<Field>) -> Result<RowType> {
         Ok(RowType {
             is_composite: true,
@@ -155,7 +155,7 @@ impl RowType {
         })
     }
 
-    /// A composite type as cores and stored rows know it: without its fields.
+    /// Creates a composite type without its fields, which is the form that cores and stored rows use.
     pub fn unlinked(oid: u32) -> RowType {
         RowType {
             oid,
@@ -168,17 +168,17 @@ impl RowType {
         self.oid
     }
 
-    /// Whether `CREATE TYPE` has made it. Only values of such row types are stored.
+    /// Whether this is a composite type from `CREATE TYPE`. Values of other row types are never stored.
     pub fn is_composite(self) -> bool {
         self.is_composite
     }
 
-    /// Whether it is shown as `record`.
+    /// Whether this is an anonymous row type, which is shown as `record`.
     pub fn is_anonymous(self) -> bool {
         self.oid == oid::RECORD
     }
 
-    /// `None` for [`RowType::ANY`].
+    /// The fields of the row type. `None` for [`RowType::ANY`].
     pub fn fields(self) -> Option<Arc<[Field]>> {
         self.read(|fields| fields.all.clone())
     }
@@ -200,7 +200,7 @@ impl RowType {
         self.read(|fields| fields.depth)?
     }
 
-    /// What precedes a value of this type where the declared type is [`RowType::ANY`].
+    /// The five-byte prefix that identifies this type in an encoded value whose declared type is [`RowType::ANY`].
     pub(crate) fn tag(self) -> [u8; 5] {
         let [a, b, c, d] = self.handle.0.to_le_bytes();
         [a, b, c, d, u8::from(self.is_composite)]

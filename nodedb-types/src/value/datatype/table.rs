@@ -99,7 +99,7 @@ pub enum Comparison {
     None,
     /// `=` and `<>`.
     Equality,
-    /// All six.
+    /// All six operators: `=`, `<>`, `<`, `<=`, `>` and `>=`.
     Order,
 }
 
@@ -111,7 +111,7 @@ pub struct ArrayDefinition {
     pub catalog_name: &'static str,
 }
 
-/// The length that a logical type which is stored as `bytea` can declare, as in `bit(8)`.
+/// Describes the length modifier of a logical type that is stored as `bytea`, such as the 8 in `bit(8)`.
 #[derive(Clone, Copy)]
 pub struct LengthModifier {
     pub max: u32,
@@ -119,7 +119,7 @@ pub struct LengthModifier {
     pub check: fn(&[u8], usize) -> Result<()>,
 }
 
-/// See [`TypeDefinition::normal_form`].
+/// A function that maps equal values to one canonical datum. See [`TypeDefinition::normal_form`].
 pub type NormalForm = fn(Datum<&str, &[u8]>) -> Datum;
 
 /// The definition of a type, independent of modifiers such as a length.
@@ -135,7 +135,7 @@ pub struct TypeDefinition {
     pub aliases: &'static [&'static str],
     /// One line for the reference documentation.
     pub summary: &'static str,
-    /// `None` if there are no arrays of the type.
+    /// The type's array type. `None` if it has none.
     pub array: Option<ArrayDefinition>,
     /// `pg_type.typlen`: the size in PostgreSQL's memory, -1 if it varies.
     pub length: i16,
@@ -148,11 +148,12 @@ pub struct TypeDefinition {
     pub datetime_precision: Option<u8>,
     /// Whether the text form is a JSON document, which JSON output nests without quotes.
     pub is_json: bool,
-    /// Set for logical types. The other types have their forms in `text` and in the protocols.
+    /// The input, output and cast functions of a logical type. `None` for other types, which the module `text` and the
+    /// protocols handle.
     pub methods: Option<&'static Methods>,
     pub length_modifier: Option<LengthModifier>,
-    /// Set for a logical type whose equal values can have different datums. Returns the one datum that stands for all of
-    /// them. Values are compared, grouped and indexed by it.
+    /// A function that maps equal values to one canonical datum, by which they are compared, grouped and indexed. Set only
+    /// for a logical type whose equal values can have different datums.
     pub normal_form: Option<NormalForm>,
 }
 

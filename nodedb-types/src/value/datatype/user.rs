@@ -19,7 +19,8 @@ impl DataType {
         matches!(self, DataType::Logical(logical) if logical.is_enum())
     }
 
-    /// Whether it is an enum, a row type or an array of those. Other processes cannot read the Arrow form of its values.
+    /// Whether the type is an enum, a row type or an array of either. Other processes lack its definition, so they cannot
+    /// read the Arrow form of its values.
     pub fn needs_definition(&self) -> bool {
         let own = self.element_or_self();
         own.is_enum() || matches!(own, DataType::Record(_))
@@ -33,7 +34,7 @@ impl DataType {
         }
     }
 
-    /// The OID of the enum or named row type that this is, or is an array of.
+    /// The OID of an enum or a named row type; for an array, the OID of such an element type. `None` for other types.
     pub fn user_oid(&self) -> Option<u32> {
         match self.element_or_self() {
             DataType::Logical(logical) if logical.is_enum() => Some(logical.oid),
@@ -42,12 +43,13 @@ impl DataType {
         }
     }
 
-    /// The name of that type.
+    /// The name of an enum or a named row type; for an array, the name of such an element type. `None` for other types.
     pub fn user_name(&self) -> Option<RelationName> {
         self.pin()?.0.name.clone()
     }
 
-    /// Keeps its definition alive. `None` for a type that has none.
+    /// Returns a reference that keeps the definition of an enum or a row type alive. `None` if the type has no registered
+    /// definition.
     pub fn pin(&self) -> Option<Pin> {
         registry::find(self.handle())
     }
@@ -63,7 +65,7 @@ impl DataType {
         }
     }
 
-    /// The same type with the definition that `find` returns for its [`DataType::user_oid`]. `None` if that changes
+    /// Links the type to the definition that `find` returns for its [`DataType::user_oid`]. Returns `None` if that changes
     /// nothing.
     pub fn linked(&self, find: impl FnOnce(u32) -> Option<DataType>) -> Option<DataType> {
         let found = find(self.user_oid()?).filter(|found| found.handle() != self.handle())?;
@@ -83,7 +85,7 @@ impl DataType {
         })
     }
 
-    /// The name as SQL that means this type under any search path.
+    /// Returns the type's name in SQL, qualified so that it resolves to this type under any search path.
     pub fn sql_name(&self) -> String {
         match self.user_name() {
             Some(name) if name.schema() == PUBLIC || name.is_temporary() => {
@@ -112,7 +114,7 @@ impl DataType {
         }
     }
 
-    /// Levels of rows and arrays in a value. `None` if only the value tells.
+    /// The nesting depth of rows and arrays in values of this type. `None` if it depends on the value.
     pub(crate) fn depth(&self) -> Option<usize> {
         match *self {
             DataType::Record(row) => row.depth(),

@@ -28,10 +28,10 @@ const NEGATIVE: u8 = 0x40;
 const ZERO: u8 = 0x80;
 const POSITIVE: u8 = 0xc0;
 
-/// A text that is no document: its bytes stand above those of all strings and below those of all numbers.
+/// A sentinel that is not valid JSON. Its sort key is above all JSON strings and below all JSON numbers.
 pub const BELOW_NUMBERS: &str = "-";
 
-/// The order of two canonical texts.
+/// Compares two `jsonb` documents, given as canonical texts, in PostgreSQL's order.
 pub fn compare(a: &str, b: &str) -> Result<Ordering> {
     // The bounds of a range over one kind of values are of other kinds.
     let by_kind = (kind(a), a != BELOW_NUMBERS).cmp(&(kind(b), b != BELOW_NUMBERS));
@@ -92,7 +92,7 @@ fn kind(text: &str) -> u8 {
     }
 }
 
-/// Appends the bytes of a canonical text.
+/// Appends the sort key of a `jsonb` document, given as canonical text.
 pub fn encode(text: &str, out: &mut Vec<u8>) -> Result<()> {
     match text.as_bytes() {
         [b'"', inner @ .., b'"'] if !inner.contains(&b'\\') => {
@@ -169,8 +169,8 @@ fn number(text: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// The document behind bytes at the start of `bytes`, and their number; `None` for bytes that [`encode`] did not
-/// write. Numbers have no zeros at their ends.
+/// Decodes the sort key at the start of `bytes`. Returns the document, whose numbers have lost their trailing zeros, and
+/// the number of bytes read. `None` for bytes that [`encode`] did not write.
 pub fn decode(bytes: &[u8]) -> Option<(Json, usize)> {
     let mut rest = bytes;
     let document = match rest {

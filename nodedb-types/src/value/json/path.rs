@@ -26,7 +26,7 @@ pub struct Path {
 struct Step {
     /// The key as it stands in the text.
     quoted: String,
-    /// The same without quotes and escapes, bytes.
+    /// The length of the key without quotes and escapes, in bytes.
     length: usize,
     /// What it means in an array: a position from the first on, or from the end if it is negative.
     place: Option<i32>,
@@ -57,7 +57,7 @@ impl Path {
         }
     }
 
-    /// The same path, prepared to be followed in many documents.
+    /// Prepares the path for evaluation on many documents, by building substring searchers for its keys.
     pub fn for_many(mut self) -> Path {
         for step in &mut self.steps {
             // These characters can follow a closing quote, so a search for such a key could match there.
@@ -69,12 +69,12 @@ impl Path {
         self
     }
 
-    /// What the path leads to in a canonical text.
+    /// Returns the text of the value at this path in a canonical JSON text, if there is one.
     pub fn find<'t>(&self, text: &'t str) -> Option<&'t str> {
         text.get(self.span(text.as_bytes())?)
     }
 
-    /// Where that is in the bytes of a canonical text.
+    /// Returns the byte range of the value at this path in a canonical JSON text, if there is one.
     pub fn span(&self, bytes: &[u8]) -> Option<Range<usize>> {
         let mut at = 0;
         for step in &self.steps {
@@ -88,8 +88,8 @@ impl Path {
     }
 }
 
-/// The canonical text of an object with a member set to a canonical text, or removed. `None` when the text is no
-/// object. Other members are copied, not parsed.
+/// Returns a JSON object with the member `key` set to `value`, or removed if `value` is `None`. All texts are canonical.
+/// Returns `None` if `object` is not an object. Other members are copied, not parsed.
 pub fn with_member(object: &str, key: &str, value: Option<&str>) -> Option<String> {
     let members = object.strip_prefix('{')?.strip_suffix('}')?;
     let bytes = members.as_bytes();

@@ -308,9 +308,8 @@ fn is_number(token: &[u8]) -> bool {
     rest.is_empty()
 }
 
-/// The number without exponent, as PostgreSQL's numeric prints it: the places after the point
-/// are kept, an exponent moves the point. None when moving it takes more than `expansion` zeros,
-/// which are counted off.
+/// Rewrites a JSON number without its exponent, as PostgreSQL prints a `numeric`, keeping its decimal places. The zeros
+/// that this adds are subtracted from the budget `expansion`. `None` if they exceed it.
 pub fn decimal(token: &str, expansion: &mut usize) -> Option<String> {
     let (mantissa, exponent) = match token.split_once(['e', 'E']) {
         Some((mantissa, exponent)) => (mantissa, exponent.parse::<i64>().ok()?),

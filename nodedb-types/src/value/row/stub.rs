@@ -27,18 +27,18 @@ const ENTRY_BYTES: usize = 7;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutOfLine {
     pub column: usize,
-    /// Its position among the row's out-of-line bytes. Never empty.
+    /// The value's byte range within the row's concatenated out-of-line values. It is never empty.
     pub bytes: Range<usize>,
-    /// Tells a JSON object from other documents.
+    /// The first byte of the value. It tells a JSON object from other documents.
     pub first_byte: u8,
 }
 
-/// The content of a column, wherever it is.
+/// The content of one column: NULL, inline bytes, or the location of an out-of-line value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cell<'a> {
     Null,
     Inline(&'a [u8]),
-    /// As [`OutOfLine::bytes`].
+    /// The byte range of an out-of-line value, as in [`OutOfLine::bytes`].
     OutOfLine(Range<usize>),
 }
 
@@ -52,16 +52,16 @@ impl Cell<'_> {
     }
 }
 
-/// Whether an encoded row is a stub.
+/// Whether an encoded row is a stub: a row whose longest values are stored out of line.
 #[inline]
 pub fn is_stub(row: &[u8]) -> bool {
     row.first() == Some(&VERSION)
 }
 
-/// Splits a row above [`ROW_BYTES_MAX`] into its stub, whose place is 0, and its out-of-line values.
+/// Splits a row above [`ROW_BYTES_MAX`] into a stub and its out-of-line values. The stub's storage place is left at 0.
 ///
-/// `candidates`: the columns that may move out of line, in the order of preference. As few as possible of the first
-/// ones do. The row counts as `room` bytes longer than it is. Fails with 54000 if the rest of the row is still too large.
+/// The columns in `candidates` are moved out of line in order, until the rest fits with `room` bytes to spare. Fails with
+/// 54000 if the rest is still too large.
 pub fn split<'a>(
     row: &'a [u8],
     candidates: &[usize],
@@ -101,7 +101,8 @@ pub fn split<'a>(
     Ok((stub, moved.into_iter().map(|(_, value)| value).collect()))
 }
 
-/// The same stub with another place. XX001 if it is no stub.
+/// Returns a copy of a stub row with a new storage place for its out-of-line values. Fails with XX001 if the row is not a
+/// stub.
 pub fn with_place(stub: &[u8], place: u32) -> Result<Vec<u8>> {
     let view = RowView::new(stub)?;
     if !view.is_stub() {
@@ -112,7 +113,8 @@ pub fn with_place(stub: &[u8], place: u32) -> Result<Vec<u8>> {
     Ok(placed)
 }
 
-/// The start of the ordinary row of these cells, and the length of that row. Their bytes follow in order.
+/// Returns the header of the ordinary (non-stub) row that has these cells, and the total length of that row. The cells'
+/// bytes follow the header in order.
 ///
 /// Fails with 54000 if the row would be 4 GiB or more.
 pub fn header_of(cells: &[Cell<'_>]) -> Result<(Vec<u8>, usize)> {
@@ -137,7 +139,7 @@ pub fn header_of(cells: &[Cell<'_>]) -> Result<(Vec<u8>, usize)> {
 }
 
 impl<'a> RowView<'a> {
-    /// Separates the trailer from the data, which end at `end`, and checks it.
+    /// Splits a stub's trailer from its column data, which ends at `end`, and validates the trailer.
     #[cold]
     pub(super) fn split_trailer(mut self, end: usize) -> Result<RowView<'a>> {
         let parts = self.data.split_at_checked(end).filter(|(_, trailer)| {
@@ -158,7 +160,7 @@ impl<'a> RowView<'a> {
         Ok(self)
     }
 
-    /// Makes `row` a stub with the same out-of-line values, if this is one.
+    /// If this row is a stub, appends its trailer to `row`, which makes `row` a stub with the same out-of-line values.
     pub(super) fn with_trailer(&self, mut row: Vec<u8>) -> Vec<u8> {
         if self.is_stub() {
             row[0] = VERSION;
@@ -184,12 +186,12 @@ impl<'a> RowView<'a> {
         !self.trailer.is_empty()
     }
 
-    /// Where the out-of-line values are stored; `None` without any.
+    /// The storage place of the row's out-of-line values. `None` if it has no such values.
     pub fn place(&self) -> Option<u32> {
         self.trailer.first_chunk().copied().map(u32::from_le_bytes)
     }
 
-    /// By ascending column.
+    /// Iterates over the row's out-of-line values, in column order.
     pub fn out_of_line(&self) -> impl Iterator<Item = OutOfLine> + use<'a> {
         let entries = self.trailer.get(PLACE_BYTES..).unwrap_or_default();
         let (entries, mut end) = (entries.as_chunks::<ENTRY_BYTES>().0, 0);
@@ -221,7 +223,7 @@ impl<'a> RowView<'a> {
         self.is_stub() && (columns.into_iter()).any(|at| self.out_of_line_at(at).is_some())
     }
 
-    /// The same row with NULL in place of its out-of-line values.
+    /// Returns a view of the row in which out-of-line values read as NULL.
     pub fn inline(&self) -> RowView<'a> {
         RowView {
             trailer: &[],
@@ -229,7 +231,7 @@ impl<'a> RowView<'a> {
         }
     }
 
-    /// XX001 when the column's offsets are out of bounds.
+    /// Returns a column as NULL, inline bytes or an out-of-line range. Fails with XX001 if its offsets are out of bounds.
     pub fn cell(&self, column: usize) -> Result<Cell<'a>> {
         Ok(match self.inline().column_bytes(column)? {
             Some(bytes) => Cell::Inline(bytes),

@@ -45,7 +45,7 @@ pub struct VectorRef<'a> {
 }
 
 impl<'a> VectorRef<'a> {
-    /// None unless the bytes are whole elements.
+    /// Wraps the stored bytes of a vector. `None` if their length is not a multiple of four.
     pub fn new(bytes: &'a [u8]) -> Option<VectorRef<'a>> {
         bytes
             .len()
@@ -53,7 +53,7 @@ impl<'a> VectorRef<'a> {
             .then_some(VectorRef { bytes })
     }
 
-    /// Dimensions.
+    /// The number of dimensions.
     pub fn len(&self) -> usize {
         self.bytes.len() / size_of::<f32>()
     }
@@ -62,7 +62,7 @@ impl<'a> VectorRef<'a> {
         self.bytes.is_empty()
     }
 
-    /// What the kernels of [`crate::vector`] work on.
+    /// The elements as little-endian bytes, the form that the kernels of [`crate::vector`] take.
     pub fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
@@ -72,7 +72,7 @@ impl<'a> VectorRef<'a> {
         elements.iter().map(|element| f32::from_le_bytes(*element))
     }
 
-    /// Panics unless `out` has [`VectorRef::len`] elements.
+    /// Copies the elements into `out`. Panics unless `out` has [`VectorRef::len`] elements.
     pub fn copy_to(&self, out: &mut [f32]) {
         assert_eq!(out.len(), self.len(), "the target has other dimensions");
         for (target, element) in out.iter_mut().zip(self.iter()) {
@@ -127,7 +127,7 @@ impl<'a> ValueRef<'a> {
         matches!(self, ValueRef::Null)
     }
 
-    /// A value with memory of its own.
+    /// Copies the borrowed value into an owned [`Value`].
     pub fn to_owned(&self) -> Value {
         match *self {
             ValueRef::Null => Value::Null,
@@ -155,7 +155,7 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    /// From the bytes of one stored column that is not NULL.
+    /// Decodes a value of `data_type` from the bytes of a stored, non-NULL column.
     pub(crate) fn read(bytes: &'a [u8], data_type: &DataType) -> Result<ValueRef<'a>> {
         Ok(match data_type.physical() {
             Physical::Bool => match bytes {

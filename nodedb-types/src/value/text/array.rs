@@ -8,7 +8,7 @@ use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 use crate::value::{Array, DataType, Dimension, Element, Value};
 
-/// Blanks as PostgreSQL has them between elements.
+/// Whether PostgreSQL treats the character as white space between array elements.
 pub(super) fn is_blank(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\n' | '\r' | '\x0b' | '\x0c')
 }
@@ -161,8 +161,7 @@ fn read(text: &str) -> Result<(Vec<Dimension>, Vec<Option<String>>)> {
     }
 }
 
-/// Appends an element as it stands in an array's text: in quotes where it would be read as another
-/// without.
+/// Appends an element to the text form of an array. It is quoted if it would be misread without quotes.
 pub fn push_element(element: &str, out: &mut String) {
     let special = |c: char| "{},\"\\".contains(c) || is_blank(c);
     let bare =
@@ -181,7 +180,7 @@ pub fn push_element(element: &str, out: &mut String) {
     out.push('"');
 }
 
-/// An array whose elements `read` reads.
+/// Parses the text form of an array, using `read` to parse each element.
 pub(super) fn parse(
     text: &str,
     element: Element,
@@ -195,7 +194,7 @@ pub(super) fn parse(
     Array::shaped(element, &dimensions, &items).map(Value::Array)
 }
 
-/// Appends an array whose elements `show` shows.
+/// Appends the text form of an array, using `show` to format each element.
 pub(super) fn format(array: &Array, out: &mut String, show: impl Fn(&Value, &mut String)) {
     let dimensions = array.dimensions();
     if dimensions.iter().any(|dimension| dimension.lower != 1) {

@@ -23,7 +23,8 @@ pub(super) fn format_escaped(bytes: &[u8], out: &mut String) {
     }
 }
 
-/// `\x` and hexadecimal digits with blanks between pairs, or the escape form (`\\` and `\ooo`).
+/// Parses a `bytea` in the hex format (`\x` and digits, with optional blanks between pairs) or in the escape format (`\\`
+/// and `\ooo`).
 pub(super) fn parse_bytea(text: &str) -> Result<Vec<u8>> {
     match text.strip_prefix("\\x") {
         Some(digits) => parse_hex(digits),
@@ -31,7 +32,7 @@ pub(super) fn parse_bytea(text: &str) -> Result<Vec<u8>> {
     }
 }
 
-/// Bytes of hexadecimal digits, blanks between them ignored. 22023 for anything else.
+/// Decodes hexadecimal digits into bytes, ignoring blanks. Fails with 22023 for any other input.
 pub fn parse_hex(digits: &str) -> Result<Vec<u8>> {
     let bad = |message: String| Failure::new(SqlState::InvalidParameterValue, message);
     let is_blank = |c: &char| matches!(c, ' ' | '\n' | '\t' | '\r');
@@ -42,7 +43,8 @@ pub fn parse_hex(digits: &str) -> Result<Vec<u8>> {
     hex::decode(plain).map_err(|_| bad("invalid hexadecimal data: odd number of digits".to_owned()))
 }
 
-/// Bytes of the escape form: `\\\\` and `\\ooo`, all else as it is. 22P02 for another escape.
+/// Decodes the `bytea` escape format: `\\` is a backslash, `\ooo` is an octal byte, and other characters are literal. Fails
+/// with 22P02 for any other escape.
 pub fn parse_escaped(text: &str) -> Result<Vec<u8>> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
@@ -75,7 +77,7 @@ pub fn parse_escaped(text: &str) -> Result<Vec<u8>> {
     }
 }
 
-/// Appends the form with hyphens, in lower case.
+/// Appends a UUID in lower case, with hyphens.
 pub(super) fn format_uuid(uuid: &[u8; 16], out: &mut String) {
     for (at, part) in [(0, 4), (4, 6), (6, 8), (8, 10), (10, 16)] {
         if at > 0 {
@@ -85,7 +87,8 @@ pub(super) fn format_uuid(uuid: &[u8; 16], out: &mut String) {
     }
 }
 
-/// 32 digits in any case, a hyphen allowed after each group of four, braces allowed around.
+/// Parses a UUID: 32 hexadecimal digits in any case, with an optional hyphen after each group of four and optional
+/// surrounding braces.
 pub(super) fn parse_uuid(text: &str) -> Result<[u8; 16]> {
     read_uuid(text.as_bytes()).ok_or_else(|| super::invalid("uuid", text))
 }

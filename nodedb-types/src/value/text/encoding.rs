@@ -8,7 +8,7 @@ use crate::budget;
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 
-/// An encoding of text outside of the server.
+/// A character encoding of text outside the server. The server itself stores all text as UTF-8.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Encoding {
     #[default]
@@ -66,7 +66,7 @@ impl Encoding {
         })
     }
 
-    /// Whether the name looks like that of an encoding which only PostgreSQL has. Callers refuse it with 0A000.
+    /// Whether the name looks like an encoding that PostgreSQL supports and NodeDB does not. Callers refuse it with 0A000.
     pub fn is_unsupported(name: &str) -> bool {
         let cleaned = cleaned(name);
         Encoding::from_name(name).is_none() && OTHERS.iter().any(|n| cleaned.starts_with(n))
@@ -94,7 +94,7 @@ impl Encoding {
         }
     }
 
-    /// Whether its bytes are those of UTF-8.
+    /// Whether text in this encoding is treated as UTF-8, and so needs no conversion.
     pub fn is_unconverted(self) -> bool {
         matches!(self, Encoding::Utf8 | Encoding::SqlAscii)
     }

@@ -5,7 +5,8 @@ mod shortest;
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 
-/// Appends the shortest text of a double; exponents outside -4 to 14 are written as `1e+15`.
+/// Appends the shortest text that round-trips a `float8`. Scientific notation, such as `1e+15`, is used for exponents
+/// outside -4 to 14.
 pub fn format_float8(value: f64, out: &mut String) {
     match special(value) {
         Some(word) => out.push_str(word),
@@ -13,7 +14,8 @@ pub fn format_float8(value: f64, out: &mut String) {
     }
 }
 
-/// Appends the shortest text of a single; exponents outside -4 to 5 are written as `1e+06`.
+/// Appends the shortest text that round-trips a `float4`. Scientific notation, such as `1e+06`, is used for exponents
+/// outside -4 to 5.
 pub fn format_float4(value: f32, out: &mut String) {
     match special(f64::from(value)) {
         Some(word) => out.push_str(word),

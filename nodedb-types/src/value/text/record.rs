@@ -10,7 +10,8 @@ use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 use crate::value::{DataType, Record, Value};
 
-/// A row whose fields `read` reads. 22P02 for text that is no row with these fields.
+/// Parses the text form of a row, using `read` to parse each field. Fails with 22P02 if the text is not a row with these
+/// fields.
 pub(super) fn parse(
     text: &str,
     of: RowType,
@@ -64,7 +65,7 @@ fn unquoted(chars: &mut Peekable<Chars<'_>>) -> Option<String> {
     Some(field)
 }
 
-/// Appends a row whose fields `show` shows.
+/// Appends the text form of a row, using `show` to format each field.
 pub(super) fn format(record: &Record, out: &mut String, show: impl Fn(&Value, &mut String)) {
     let mut shown = String::new();
     out.push('(');

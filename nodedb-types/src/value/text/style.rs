@@ -6,14 +6,14 @@ use crate::datatype::table::timetz::TIMETZ;
 use crate::datetime::{DateFormat, DateOrder, DateStyle, IntervalStyle, TimeZone};
 use crate::value::DataType;
 
-/// Everything that [`parse_in`](super::parse_in) and [`format_in`](super::format_in) depend on.
+/// The session settings that [`parse_in`](super::parse_in) and [`format_in`](super::format_in) depend on.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
 pub struct Style {
     pub zone: TimeZone,
     pub formats: Formats,
 }
 
-/// The part of a [`Style`] that only changes text, and no computation.
+/// The settings in a [`Style`] that affect only the text form of values, and not computations.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub struct Formats {
     pub dates: DateStyle,
@@ -31,7 +31,7 @@ fn innermost(of: DataType) -> DataType {
 }
 
 impl Formats {
-    /// Whether values of a type may be written otherwise than by default.
+    /// Whether these settings can change the text output of type `of` from the default.
     pub fn change_output(self, of: DataType) -> bool {
         self != Formats::default()
             && match innermost(of) {
@@ -46,7 +46,7 @@ impl Formats {
             }
     }
 
-    /// Whether a text may be read as another value of a type than by default.
+    /// Whether these settings can change how a text is parsed as type `of`, compared with the default.
     pub fn change_input(self, of: DataType) -> bool {
         let dates = self.dates.order != DateOrder::default();
         let intervals = self.intervals == IntervalStyle::SqlStandard;
@@ -71,12 +71,12 @@ impl Style {
         }
     }
 
-    /// Whether values of a type may be written otherwise than by [`format`](super::format).
+    /// Whether this style can make the text output of type `of` differ from that of [`format`](super::format).
     pub fn changes_output(&self, of: DataType) -> bool {
         self.formats.change_output(of) || !self.zone.is_utc() && of.has_time_zone()
     }
 
-    /// A text that [`Style::named`] reads back, so that a style can be the argument of a function.
+    /// Serialises the style to a text that [`Style::named`] parses, so that a style can be passed as a function argument.
     pub fn name(&self) -> String {
         let Formats {
             dates,
@@ -90,7 +90,7 @@ impl Style {
         format!("{dates};{intervals};{digits};{bytes};{}", self.zone.name())
     }
 
-    /// The style that has this [`Style::name`].
+    /// Parses a style from the text that [`Style::name`] returns.
     pub fn named(name: &str) -> Option<Style> {
         let mut parts = name.splitn(5, ';');
         let formats = Formats {

@@ -76,7 +76,7 @@ const SQUARED_MAX: f32 = (1u128 << 80) as f32;
 // No sum of products of 4 bits with 8 leaves 31 bits.
 const _: () = assert!(VECTOR_DIMENSIONS_MAX <= 16_000);
 
-/// What belongs to the whole numbers of a code.
+/// The metadata of a quantised vector: its scale factor, its quantisation errors and its squared norm.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Scale {
     /// The vector is about this times its length times its code.
@@ -84,13 +84,13 @@ pub struct Scale {
     /// The length of what the code leaves out by that of the vector, rounded up; infinite where
     /// nothing is known.
     residual: f32,
-    /// The same for the coarse half alone.
+    /// The quantisation error when only the coarse half of the code is used, relative to the vector's length.
     coarse_residual: f32,
     squared_norm: f32,
 }
 
 impl Scale {
-    /// Bytes of its stored form: its four numbers, little-endian.
+    /// The size of the stored form in bytes: four little-endian `f32` values.
     pub const BYTES: usize = 16;
 
     pub fn to_bytes(self) -> [[u8; 4]; 4] {
@@ -126,21 +126,21 @@ fn is_plain(squared_norm: f32) -> bool {
     (SQUARED_MIN..=SQUARED_MAX).contains(&squared_norm)
 }
 
-/// Bytes of each half of a code.
+/// Returns the size in bytes of each half (coarse and fine) of a quantised vector.
 #[inline]
 pub fn half_bytes(dimensions: usize) -> usize {
     dimensions.div_ceil(2)
 }
 
-/// Where codes are appended, [`half_bytes`] to each.
+/// The buffers for the coarse and the fine halves of quantised vectors. Each vector appends [`half_bytes`] bytes to both.
 #[derive(Clone, Default)]
 pub struct Halves {
     pub coarse: Vec<u8>,
     pub fine: Vec<u8>,
 }
 
-/// Appends the code of a stored vector. `squared_norm` is that of the vector as
-/// [`super::squared_norm`] gives it.
+/// Quantises a stored vector, appends its code to `code`, and returns its scale. `squared_norm` must be the vector's
+/// [`super::squared_norm`].
 pub fn encode(stored: &[u8], squared_norm: f32, code: &mut Halves) -> Scale {
     let (elements, _) = stored.as_chunks::<4>();
     let half = half_bytes(elements.len());
@@ -187,7 +187,7 @@ pub fn encode(stored: &[u8], squared_norm: f32, code: &mut Halves) -> Scale {
     }
 }
 
-/// Writes the vector that a code stands for. `vector` has the dimensions of the encoded one.
+/// Reconstructs an approximate vector from its quantised code. `vector` must have the dimensions of the original.
 pub fn decode(coarse: &[u8], fine: &[u8], of: &Scale, vector: &mut [f32]) {
     let scale = of.scale * of.squared_norm.sqrt();
     let element = |whole: u8| f32::from((whole ^ 128) as i8) * scale;
@@ -203,7 +203,7 @@ pub fn decode(coarse: &[u8], fine: &[u8], of: &Scale, vector: &mut [f32]) {
 /// `m` is this below `16·h`.
 const MIDDLE: f64 = 120.5;
 
-/// A query that bounds its distances from below by the codes of vectors.
+/// A query vector that is prepared to compute lower bounds of its distances to quantised vectors.
 #[derive(Clone, Debug)]
 pub struct CodeProbe {
     metric: Metric,
@@ -230,7 +230,7 @@ pub struct CodeProbe {
 }
 
 impl CodeProbe {
-    /// None where nothing can be said of any vector.
+    /// Prepares a query vector. `None` if no bounds can be computed: for the L1 metric, or if the query's norm is unusable.
     pub fn new(probe: &Probe) -> Option<CodeProbe> {
         if probe.metric == Metric::L1 || !is_plain(probe.squared_norm) {
             return None;
@@ -278,14 +278,14 @@ impl CodeProbe {
         Some(made)
     }
 
-    /// What [`CodeProbe::coarse_bounds`] needs of a coarse half.
+    /// Returns the dot product of the query with the coarse half of a code, as input for [`CodeProbe::coarse_bounds`].
     #[inline]
     pub fn coarse_product(&self, coarse: &[u8]) -> i32 {
         (self.dot)(coarse, &self.a[0], &self.a[1])
     }
 
-    /// Appends a bound for each of some codes: as [`CodeProbe::lower_bound`], but of the coarse
-    /// half alone and so farther off.
+    /// Appends a lower bound of the distance for each code. It uses only the coarse halves, so it is looser than
+    /// [`CodeProbe::lower_bound`].
     pub fn coarse_bounds(&self, products: &[i32], of: &[Scale], bounds: &mut Vec<f64>) {
         debug_assert_eq!(products.len(), of.len());
         let middle = MIDDLE * self.sum_a as f64;
@@ -297,8 +297,8 @@ impl CodeProbe {
         }));
     }
 
-    /// At most the distance that [`Probe::distance`] computes to a vector with this code, unless
-    /// that is NaN. Never NaN itself.
+    /// Returns a lower bound of the distance that [`Probe::distance`] computes for a vector with this code, unless that
+    /// distance is NaN. The bound is never NaN.
     #[inline]
     pub fn lower_bound(&self, coarse: &[u8], fine: &[u8], of: &Scale) -> f64 {
         let dot =
@@ -309,9 +309,9 @@ impl CodeProbe {
         self.bound(product as f64, (self.residual, of.residual), of)
     }
 
-    /// The likely distance to a vector, from the coarse half of its code or from both halves.
-    /// `None` where the likely error is above `tolerance`, as a share of the squared distance (or
-    /// of the cosine distance, if the metric is not Euclidean).
+    /// Estimates the distance to a quantised vector, from the coarse half of its code or from both halves. `None` if the
+    /// expected relative error exceeds `tolerance`. The error is relative to the squared distance for the Euclidean metric,
+    /// and to the cosine distance otherwise.
     #[inline]
     pub fn estimate(
         &self,

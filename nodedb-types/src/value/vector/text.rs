@@ -14,7 +14,7 @@ pub fn parse(text: &str) -> Result<Vec<f32>> {
     parse_as(NAME, text)
 }
 
-/// The same with the name of another type in its messages.
+/// Like [`parse`], but uses `name` as the type name in error messages.
 pub(crate) fn parse_as(name: &str, text: &str) -> Result<Vec<f32>> {
     let bad = || {
         let message = format!("invalid input syntax for type {name}: \"{text}\"");

@@ -50,10 +50,11 @@ pub(super) async fn rename_type(
     Reworded::locked(ddl, &reword, stop).await?.store(ddl).await
 }
 
-/// Stores a version of a type whose values have another text, and rewrites the literals of the type. Fails with 0A000
-/// if a definition would no longer bind, or would give other types.
+/// Stores a new version of a type whose values have a different text form, and rewrites the type's literals in stored
+/// definitions. Fails with 0A000 if a definition would no longer bind, or would have other result types.
 ///
-/// `dropped`: the attribute that a cascade removes. Views that need it are dropped too, and the returned notices name them.
+/// `dropped` is the attribute that a cascade removes. Views that need it are dropped too, and the returned notices name
+/// them.
 pub(super) async fn replace_with_literals(
     ddl: &DdlContext,
     new: UserType,

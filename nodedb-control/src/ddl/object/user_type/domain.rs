@@ -168,7 +168,7 @@ pub(super) async fn alter(
     Ok(Outcome::Done)
 }
 
-/// Locks the domains that are declared over a locked one, directly or not.
+/// Locks all domains that are based on `domain`, directly or indirectly. The caller has locked `domain` itself.
 pub(in crate::ddl) async fn lock_family(
     ddl: &DdlContext,
     domain: &UserType,

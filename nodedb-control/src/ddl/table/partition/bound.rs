@@ -14,7 +14,8 @@ use crate::ddl::change::DdlContext;
 /// Values that one query computes.
 const VALUES_AT_A_TIME: usize = 500;
 
-/// The bound with its values, for a partition called `name` of a locked table.
+/// Evaluates the expressions in the bound of the new partition `name`, and returns the bound with their values. `parent`
+/// must be locked.
 pub(super) async fn evaluate(
     ddl: &DdlContext,
     parent: &Collection,

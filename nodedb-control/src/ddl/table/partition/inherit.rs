@@ -58,7 +58,8 @@ impl Parts {
         }
     }
 
-    /// Those that another version of the same table lacks. One statement changes a part either in name or in definition.
+    /// Keeps only the parts that `other`, a different version of the same table, lacks. One statement changes either the
+    /// name or the definition of a part, never both.
     fn without(mut self, other: &Parts) -> Parts {
         let unnamed = |key: &Reference| Reference {
             name: String::new(),
@@ -95,7 +96,7 @@ impl Parts {
     }
 }
 
-/// For each index of a table, that of its partition.
+/// Pairs each index of `parent` with the corresponding index of its partition `table`, if there is one.
 pub fn counterparts(
     catalog: &Snapshot,
     parent: &Collection,
@@ -108,7 +109,7 @@ pub fn counterparts(
         .collect()
 }
 
-/// The names of constraints, and of the indexes that enforce them in partitions.
+/// Returns the given constraint names, plus the names of the indexes that enforce these constraints in partitions.
 pub fn with_those_of_partitions(catalog: &Snapshot, names: &[String]) -> Vec<String> {
     let mut all = names.to_vec();
     let roots = catalog
@@ -128,7 +129,7 @@ pub fn with_those_of_partitions(catalog: &Snapshot, names: &[String]) -> Vec<Str
     all
 }
 
-/// Fails with 42804 unless a table has the columns and checks of the table that it is to be a partition of.
+/// Fails with 42804 unless `table` has the columns and checks of `parent`, which it needs to become a partition.
 pub(super) fn check_definition(
     ddl: &DdlContext,
     parent: &Collection,
@@ -298,7 +299,8 @@ pub async fn change_trigger(
     }
 }
 
-/// What an operation on the columns of a table, which is done, means for a partition below it. `old`: the table before it.
+/// Returns the operation that repeats a completed column operation of a table on one of its partitions, if one is needed.
+/// `old` is the table's definition before the operation.
 pub(super) fn column_operation(
     ddl: &DdlContext,
     old: &Arc<Collection>,
@@ -373,8 +375,8 @@ pub(super) fn column_operation(
     })
 }
 
-/// Repeats in its partitions what has changed in a locked table since `before`. `is_only`: but for new indexes and keys, and for
-/// the states of triggers.
+/// Applies the changes that a locked table has had since `before` to its partitions. With `is_only`, new indexes and keys
+/// and the states of triggers are not propagated.
 pub(super) async fn follow(
     ddl: &DdlContext,
     before: &Snapshot,
@@ -446,7 +448,7 @@ async fn repeat(
     Ok(())
 }
 
-/// Gives a table that has become a partition, and those below it, what their parent has.
+/// Adds the parent's constraints, indexes and row triggers to a newly attached partition and to its own partitions.
 pub(super) async fn add_all(
     ddl: &DdlContext,
     parent: &Arc<Collection>,

@@ -165,7 +165,8 @@ async fn lock_tree(
     Ok(names())
 }
 
-/// `CREATE TABLE … PARTITION OF` as a table like its parent, which is locked. It is attached once it exists.
+/// Locks the parent of a `CREATE TABLE … PARTITION OF`, and returns the definition of a plain table that copies the parent.
+/// The table is attached after it is created.
 pub async fn definition(
     ddl: &DdlContext,
     create: &CreateTable,
@@ -215,7 +216,8 @@ pub async fn definition(
     Ok(expanded)
 }
 
-/// Makes a table a partition, if its rows are within the bound and no other partition has any that are.
+/// Attaches a table as a partition of `parent`. Fails if one of its rows is outside `bound`, or if another partition has a
+/// row inside it.
 pub async fn attach(
     ddl: &DdlContext,
     parent: &RelationName,
@@ -444,8 +446,8 @@ pub async fn alter(
     Ok(outcome)
 }
 
-/// Drops a column that a cascade has reached, with what depends on it, unless it is gone already. All tables of a partition
-/// tree lose it, each before its partitions. Returns notices about the dependents.
+/// Drops a column and its dependents as part of a cascade, unless the column is gone already. It is dropped from all tables
+/// of a partition tree, parents first. Returns notices about the dependents.
 pub(in crate::ddl) async fn drop_column(
     ddl: &DdlContext,
     table: &Collection,

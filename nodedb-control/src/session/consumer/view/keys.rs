@@ -158,7 +158,7 @@ impl<'a> Collector<'a> {
         }
     }
 
-    /// Makes all rows affected.
+    /// Stops collecting keys, and marks all rows of the view as affected.
     pub(super) fn give_up(&mut self) {
         self.restriction = Restriction {
             keys: Vec::new(),

@@ -71,7 +71,8 @@ impl Composite {
         columns.iter().all(has)
     }
 
-    /// True at the end of the list. False when the sink is full or the units are spent.
+    /// Decodes the index entries of a list of keys into `sink`. Returns true at the end of the list, and false when the
+    /// sink is full or the budget is spent.
     pub(super) fn decode_entries(
         &self,
         walk: &mut ListWalk,

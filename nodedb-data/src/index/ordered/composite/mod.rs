@@ -47,7 +47,7 @@ const NULL_BEHIND: u8 = 2;
 /// Behind the pieces of some columns: above whatever the other columns add to them.
 const ABOVE: u8 = u8::MAX;
 
-/// Columns of one collection on one shard.
+/// An ordered index over several columns of one table on one shard.
 pub struct Composite {
     columns: Vec<Column>,
     /// So many of them, from the first on, can be decoded from the entries.
@@ -137,7 +137,8 @@ impl Composite {
     }
 }
 
-/// Where a survey stands: in the entries, then in the rows with NULL in the first column.
+/// The position of the hash scan that `CHECK COLLECTION` runs on a composite index. It covers the entries first, and then
+/// the rows with NULL in the first column.
 #[derive(Default)]
 pub struct CompositeHashScan {
     after: Option<OrderPosition>,

@@ -21,7 +21,7 @@ use crate::row_set::{BlockSet, RowSet};
 
 type Bytes = Box<[u8]>;
 
-/// A predicate made ready.
+/// A prepared predicate of a composite index.
 pub struct CompositeSource {
     predicate: Predicate,
     /// Whether it is unknown for rows with NULL in the first column.
@@ -37,7 +37,7 @@ enum Predicate {
     /// NULL in the first column, as the set of these rows says.
     IsNull,
     /// Entries in these places of the order.
-    TransactionRef(Ranges),
+    InRanges(Ranges),
 }
 
 /// Places of the order.
@@ -188,8 +188,8 @@ impl CompositeSource {
         };
         let predicate = match op {
             Op::IsNull => Predicate::IsNull,
-            Op::Leading(ops) => Predicate::TransactionRef(leading(&index.columns, ops)?),
-            op => Predicate::TransactionRef(ranges_of(&index.columns[0], op, &[])?),
+            Op::Leading(ops) => Predicate::InRanges(leading(&index.columns, ops)?),
+            op => Predicate::InRanges(ranges_of(&index.columns[0], op, &[])?),
         };
         Ok(CompositeSource {
             predicate,
@@ -200,16 +200,16 @@ impl CompositeSource {
         })
     }
 
-    /// The position of the index-only read of a list.
+    /// Returns the cursor of an index-only read. Fails unless the predicate is a list of keys.
     pub(super) fn walk(&mut self) -> Result<&mut ListWalk> {
-        let Predicate::TransactionRef(Ranges::Beginnings(list)) = &self.predicate else {
+        let Predicate::InRanges(Ranges::Beginnings(list)) = &self.predicate else {
             return Err(Failure::internal("entries are read for lists only"));
         };
         Ok(self.walk.get_or_insert_with(|| ListWalk::new(list)))
     }
 
     fn likely_rows(&self, index: &Composite) -> u64 {
-        let Predicate::TransactionRef(ranges) = &self.predicate else {
+        let Predicate::InRanges(ranges) = &self.predicate else {
             return index.content.nulls.len();
         };
         let values = &index.content.values;
@@ -218,9 +218,10 @@ impl CompositeSource {
         found.sum::<u64>() * ranges.len().max(1) as u64 / ranges.len().clamp(1, SAMPLE) as u64
     }
 
-    /// Rows of the index for which it is true; `None` for a list that is long or whose leaves are not in memory.
+    /// Counts the index's rows that match the predicate. Returns `None` for a list of keys that is long or whose leaves are
+    /// not in memory.
     pub(super) fn count(&self, index: &Composite) -> Step<Option<u64>> {
-        let Predicate::TransactionRef(ranges) = &self.predicate else {
+        let Predicate::InRanges(ranges) = &self.predicate else {
             return Ok(Some(index.content.nulls.len()));
         };
         if ranges.len() > SAMPLE {
@@ -237,12 +238,12 @@ impl CompositeSource {
     pub(super) fn estimate(&self, index: &Composite) -> Estimate {
         let rows = *self.rows.get_or_init(|| self.likely_rows(index));
         let setup = match &self.predicate {
-            Predicate::TransactionRef(ranges) if !self.gathered.is_done() => {
+            Predicate::InRanges(ranges) if !self.gathered.is_done() => {
                 let left = rows.saturating_sub(self.gathered.met).max(1);
                 let lookups = (ranges.len() - self.gathered.ranges) as u64;
                 left * u64::from(INDEX_STEP) + lookups * u64::from(LOOKUP)
             }
-            Predicate::TransactionRef(_) | Predicate::IsNull => 0,
+            Predicate::InRanges(_) | Predicate::IsNull => 0,
         };
         Estimate {
             rows,
@@ -266,14 +267,14 @@ impl CompositeSource {
         Ok(Truth { yes, unknown })
     }
 
-    /// All rows for which it is true.
+    /// Collects all rows that match the predicate into one set, in steps.
     pub(super) fn gather<'a>(
         &'a mut self,
         index: &'a Composite,
         budget: &Budget,
     ) -> Step<&'a RowSet> {
         let gathered = &mut self.gathered;
-        let Predicate::TransactionRef(ranges) = &self.predicate else {
+        let Predicate::InRanges(ranges) = &self.predicate else {
             return Ok(&index.content.nulls);
         };
         let values = &index.content.values;
@@ -287,18 +288,18 @@ impl CompositeSource {
         Ok(gathered.finish())
     }
 
-    /// The value of the predicate for the entry of a row.
+    /// Evaluates the predicate for the index entry of a row. `None` means unknown.
     pub(super) fn matches(&self, entry: &[u8]) -> Option<bool> {
         let is_null = begins_with_null(entry);
         match &self.predicate {
             Predicate::IsNull => Some(is_null),
-            Predicate::TransactionRef(_) if is_null && self.has_unknown => None,
-            Predicate::TransactionRef(ranges) => Some(ranges.holds(entry)),
+            Predicate::InRanges(_) if is_null && self.has_unknown => None,
+            Predicate::InRanges(ranges) => Some(ranges.holds(entry)),
         }
     }
 
     pub(super) fn walk_from(&self, direction: Direction) -> Option<OrderPosition> {
-        let Predicate::TransactionRef(ranges) = &self.predicate else {
+        let Predicate::InRanges(ranges) = &self.predicate else {
             return None;
         };
         // A walk goes on behind the place that it is given.
@@ -309,7 +310,7 @@ impl CompositeSource {
     }
 
     pub(super) fn is_over(&self, entry: &[u8], direction: Direction) -> bool {
-        let Predicate::TransactionRef(ranges) = &self.predicate else {
+        let Predicate::InRanges(ranges) = &self.predicate else {
             return false;
         };
         match direction {

@@ -12,13 +12,13 @@ use crate::index::step::{Step, pay};
 use crate::pace::{BLOCK_OPERATION, Budget, INDEX_STEP};
 use crate::row_set::BlockSet;
 
-/// A [`Keys`] that is made ready.
+/// The prepared form of a [`Keys`] formula, which can be evaluated block by block.
 pub(super) enum Formula {
     Lookup(Box<OrderedSource>),
     AtLeast(Count),
 }
 
-/// Finds the rows that are in at least `least` parts.
+/// A formula that matches the rows that match at least `least` of its subformulas.
 pub(super) struct Count {
     least: usize,
     parts: Vec<Formula>,
@@ -71,7 +71,7 @@ impl Formula {
         sum
     }
 
-    /// No block from `from` up to the result has a match.
+    /// Returns the first block at or after `from` that may have a match. The blocks that it skips have none.
     pub(super) fn next_block(
         &mut self,
         index: &Ordered,

@@ -19,7 +19,7 @@ pub(in crate::index::ordered) struct ListWalk {
     from: Option<(Vec<u8>, u32, u16)>,
 }
 
-/// What a visitor wants after an entry.
+/// The value that a scan's callback returns after each entry, to say how the scan continues.
 pub(in crate::index::ordered) enum Visit {
     Next,
     /// It has seen the entry's rows below this one. [`Visit::STOP`] if that is all of them.
@@ -47,7 +47,7 @@ impl ListWalk {
         }
     }
 
-    /// Keys whose entries have all been shown.
+    /// The number of keys of the list whose entries have all been visited.
     pub(in crate::index::ordered) fn passed(&self) -> usize {
         self.keys.passed()
     }
@@ -102,8 +102,8 @@ impl ListWalk {
 }
 
 impl Values {
-    /// Shows each entry with the first of its rows that is to be looked at. True at the end, false if `see` has stopped.
-    /// The units of the entries are for `see` to spend.
+    /// Calls `see` for each entry that begins with a key of the list, passing the first row of the entry to look at.
+    /// Returns true at the end, and false if `see` stopped the scan. `see` must spend the work units for the entries.
     pub(in crate::index::ordered) fn scan_listed(
         &self,
         walk: &mut ListWalk,

@@ -10,9 +10,9 @@ use sqlparser::ast::BinaryOperator;
 use super::*;
 
 pub(super) struct Condition {
-    /// `2`, or `2.1` for the first operand of the second condition.
+    /// The condition's number in the output, such as `2`, or `2.1` for the first operand of the second condition.
     pub number: String,
-    /// It is a term of the whole clause, so a row must pass it.
+    /// Whether the condition is a top-level conjunct of the `WHERE` clause, so that a row must pass it.
     pub is_required: bool,
     written: String,
     values: Expr,

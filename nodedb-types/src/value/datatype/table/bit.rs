@@ -104,7 +104,7 @@ pub fn is_bit_string(data_type: DataType) -> bool {
 pub struct Bits<'a>(pub &'a [u8]);
 
 impl<'a> Bits<'a> {
-    /// XX000 for a value of another type.
+    /// Borrows the bits of a `bit` or `bit varying` value. Fails with XX000 for a value of another type.
     pub fn of(value: &'a Value) -> Result<Bits<'a>> {
         match value {
             Value::Logical(bits) if is_bit_string(bits.data_type()) => {
@@ -129,7 +129,7 @@ impl<'a> Bits<'a> {
         self.len() == 0
     }
 
-    /// Zero beyond the end.
+    /// Returns the bit at position `at`. Positions beyond the end give `false`.
     pub fn get(self, at: usize) -> bool {
         let group = self.groups().get(at / GROUP);
         group.is_some_and(|group| group >> (GROUP - 1 - at % GROUP) & 1 == 1)
@@ -140,7 +140,8 @@ impl<'a> Bits<'a> {
         (0..self.len()).map(move |at| self.get(at))
     }
 
-    /// The number of ones in a bitwise combination with a string of the same length. It must map two zeros to zero.
+    /// Combines two bit strings of equal length with `combine`, and counts the ones in the result. `combine` must map two
+    /// zero bits to zero.
     #[inline]
     pub fn count_with(self, other: Bits<'_>, combine: impl Fn(u64, u64) -> u64) -> u64 {
         const BITS: u64 = u64::from_le_bytes([!MARK; 8]);
@@ -156,7 +157,7 @@ impl<'a> Bits<'a> {
     }
 }
 
-/// A bit string that was computed.
+/// An owned bit string, as the result of a computation.
 pub struct BitString(Box<[u8]>);
 
 impl BitString {

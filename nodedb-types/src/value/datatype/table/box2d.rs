@@ -52,7 +52,7 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
     ..TypeDefinition::new(BOX2D, LOGICAL.oid, "box2d")
 };
 
-/// A box with finite corners as a value.
+/// Converts a bounding box with finite corners to a `box2d` value.
 pub fn value(bounds: Bounds) -> Value {
     LOGICAL.value(datum(bounds))
 }

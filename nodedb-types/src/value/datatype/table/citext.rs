@@ -62,7 +62,7 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
     ..TypeDefinition::new(CITEXT, oid::CITEXT, "citext")
 };
 
-/// In lower case, with one character for each character.
+/// Converts text to lower case for comparison. Each character maps to exactly one character.
 pub fn folded(text: &str) -> String {
     match text.is_ascii() {
         true => text.to_ascii_lowercase(),

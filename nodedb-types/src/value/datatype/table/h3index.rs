@@ -49,7 +49,7 @@ pub fn value(bits: u64) -> Value {
     LOGICAL.value(Datum::Int8(bits as i64))
 }
 
-/// XX000 for a value of another type.
+/// Returns the 64 bits of an `h3index` value. Fails with XX000 for a value of another type.
 pub fn bits(cell: &Value) -> Result<u64> {
     match cell {
         Value::Logical(cell) if cell.data_type() == H3INDEX => Ok(number_of(cell.datum()) as u64),

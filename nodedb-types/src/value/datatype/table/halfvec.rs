@@ -64,7 +64,7 @@ fn halves(stored: &[u8]) -> impl ExactSizeIterator<Item = u16> {
     words.map(|word| if word & SIGN == 0 { !word } else { word ^ SIGN })
 }
 
-/// The elements of a stored value.
+/// Iterates over the elements of a stored `halfvec`, widened to `f32`.
 #[inline]
 pub fn widen(stored: &[u8]) -> impl ExactSizeIterator<Item = f32> {
     // The biases of the two exponents differ by 112. This has no branch, and is exact for all finite numbers.
@@ -80,7 +80,7 @@ pub fn widen_into(stored: &[u8], elements: &mut Vec<f32>) {
     elements.extend(widen(stored));
 }
 
-/// The nearest 16-bit float. It is infinite if `x` is out of their range.
+/// Rounds `x` to the nearest 16-bit float. The result is infinite if `x` is out of range.
 pub fn rounded(x: f32) -> f32 {
     f16::from_f32(x).to_f32()
 }
@@ -105,7 +105,7 @@ fn narrow(elements: &[f32]) -> Result<Datum> {
     Ok(Datum::Bytes(stored.into()))
 }
 
-/// Rounds the elements. Fails as the input function does.
+/// Creates a `halfvec` value by rounding the elements to 16 bits. Fails with the same errors as the type's input function.
 pub fn from_elements(elements: &[f32]) -> Result<Value> {
     narrow(elements).map(|datum| LOGICAL.value(datum))
 }

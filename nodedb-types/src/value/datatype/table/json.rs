@@ -72,13 +72,13 @@ fn receive(bytes: &[u8]) -> Result<Datum> {
     })?)
 }
 
-/// The value of JSON text that a function has written. Fails with 54001 if it is nested too deeply.
+/// Creates a `json` value from JSON text that a function has generated. Fails with 54001 if it is nested too deeply.
 pub fn from_written(text: String) -> Result<Value> {
     check_depth(&text)?;
     Ok(LOGICAL.value(Datum::Text(text)))
 }
 
-/// The `jsonb` of canonical text that a function has written. Fails with 54001 if it is nested too deeply.
+/// Creates a `jsonb` value from canonical text that a function has generated. Fails with 54001 if it is nested too deeply.
 pub fn jsonb_from_written(text: String) -> Result<Value> {
     check_depth(&text)?;
     Ok(Value::Jsonb(text))
@@ -121,7 +121,7 @@ fn punctuation(text: &str) -> impl Iterator<Item = (usize, u8)> {
 pub struct Fragment<'a>(&'a str);
 
 impl<'a> Fragment<'a> {
-    /// The whole document. XX000 for a value that is not of type `json`.
+    /// Returns the whole document of a `json` value as a fragment. Fails with XX000 for a value of another type.
     pub fn of(value: &'a Value) -> Result<Fragment<'a>> {
         match value {
             Value::Logical(json) if json.data_type() == JSON => {
@@ -136,7 +136,7 @@ impl<'a> Fragment<'a> {
         self.0
     }
 
-    /// What `json_typeof` returns.
+    /// The name of the value's JSON type, as `json_typeof` returns it.
     pub fn kind(self) -> &'static str {
         match self.0.as_bytes().first() {
             Some(b'{') => "object",
@@ -165,7 +165,8 @@ impl<'a> Fragment<'a> {
         LOGICAL.value(Datum::Text(self.0.to_owned()))
     }
 
-    /// A string without its quotes and escapes, NULL for `null`, and any other value as it is written.
+    /// Converts the JSON value to SQL text. A string loses its quotes and escapes, `null` becomes NULL, and any other value
+    /// is kept as written.
     pub fn to_text(self) -> Value {
         match self.string() {
             Some(string) => Value::Text(string),
@@ -174,7 +175,7 @@ impl<'a> Fragment<'a> {
         }
     }
 
-    /// The member of an object. Of duplicate keys the last one counts.
+    /// Returns the value of `key` in an object. If the key occurs several times, the last one wins.
     pub fn member(self, key: &str) -> Option<Fragment<'a>> {
         let children = self.children('{');
         let mut members = children.as_chunks().0.iter();
@@ -190,7 +191,7 @@ impl<'a> Fragment<'a> {
         elements.get(at).copied()
     }
 
-    /// One step of a path: a key in an object, an index in an array.
+    /// Follows one step of a path: a key in an object, or an index in an array.
     pub fn step(self, step: &str) -> Option<Fragment<'a>> {
         match self.0.starts_with('[') {
             true => self.element(step.parse().ok()?),

@@ -63,12 +63,13 @@ pub fn text_of(value: &Value) -> Result<&str> {
 /// A parsed path.
 #[derive(Debug)]
 pub struct Path {
-    /// A step that does not fit the document is an error, and arrays are not unwrapped.
+    /// Whether the path is in `strict` mode: a step that does not match the document is an error, and arrays are not
+    /// unwrapped.
     pub is_strict: bool,
     pub root: Expression,
 }
 
-/// It yields a sequence of JSON items.
+/// A `jsonpath` expression, which yields a sequence of JSON items.
 #[derive(Debug)]
 pub enum Expression {
     /// A scalar.
@@ -80,17 +81,18 @@ pub enum Expression {
     /// `last`
     Last,
     Variable(String),
-    /// `+` or `-`.
+    /// A unary `+` or `-`.
     Sign(char, Box<Expression>),
     /// One of `+ - * / %`.
     Arithmetic(char, Box<[Expression; 2]>),
     /// Yields `true`, `false` or `null`.
     Predicate(Box<Predicate>),
-    /// Applies the steps in turn to each item of an expression that is not a chain itself.
+    /// An expression followed by path steps, which are applied in order to each of its items. The expression is never a
+    /// chain itself.
     Chain(Box<Expression>, Vec<Step>),
 }
 
-/// It is true, false or unknown.
+/// A `jsonpath` predicate, which is true, false or unknown.
 #[derive(Debug)]
 pub enum Predicate {
     And(Box<[Predicate; 2]>),
@@ -104,7 +106,7 @@ pub enum Predicate {
     LikeRegex {
         operand: Expression,
         pattern: String,
-        /// Letters of `ismxq`, in that order.
+        /// The flags of `like_regex`: a subset of the letters `ismxq`, in that order.
         flags: String,
     },
 }
@@ -116,9 +118,9 @@ pub enum Step {
     Members,
     /// `[*]`
     Elements,
-    /// Positions, or ranges that include their ends.
+    /// An array accessor: a list of single positions and inclusive ranges.
     Subscripts(Vec<(Expression, Option<Expression>)>),
-    /// `.**`, from one level to another. [`LAST_LEVEL`] is `last`.
+    /// `.**` with its minimum and maximum level. [`LAST_LEVEL`] stands for `last`.
     Descendants(u32, u32),
     Filter(Predicate),
     Method(Method),

@@ -63,13 +63,13 @@ pub(super) static MACADDR8_DEFINITION: TypeDefinition = TypeDefinition {
     ..TypeDefinition::new(MACADDR8, LONG.oid, "macaddr8")
 };
 
-/// A `macaddr` of six bytes, or a `macaddr8` of eight.
+/// Creates a `macaddr` value from six bytes, or a `macaddr8` value from eight.
 pub fn value(bytes: Vec<u8>) -> Value {
     let of = if bytes.len() == 6 { SHORT } else { LONG };
     of.value(Datum::Bytes(bytes.into()))
 }
 
-/// XX000 for a value of another type.
+/// Returns the bytes of a `macaddr` or `macaddr8` value. Fails with XX000 for a value of another type.
 pub fn bytes(address: &Value) -> Result<&[u8]> {
     match address {
         Value::Logical(own) if matches!(own.data_type(), MACADDR | MACADDR8) => {

@@ -77,14 +77,14 @@ pub(super) static CIDR_DEFINITION: TypeDefinition = TypeDefinition {
 pub struct Address {
     /// The address as a number below `2^width`.
     pub bits: u128,
-    /// 32 or 128.
+    /// The number of bits in the address: 32 for IPv4, 128 for IPv6.
     pub width: u8,
     /// The length of the network's prefix, at most `width`.
     pub prefix: u8,
 }
 
 impl Address {
-    /// XX000 for a value of another type.
+    /// Decodes an `inet` or `cidr` value. Fails with XX000 for a value of another type.
     pub fn of(value: &Value) -> Result<Address> {
         match value {
             Value::Logical(own) if matches!(own.data_type(), INET | CIDR) => {
@@ -118,18 +118,18 @@ impl Address {
         self.bits.to_be_bytes()[usize::from(128 - self.width) / 8..].to_vec()
     }
 
-    /// 4 or 6.
+    /// The IP version: 4 or 6.
     pub fn family(self) -> u8 {
         if self.width == 32 { 4 } else { 6 }
     }
 
-    /// The bits behind the prefix.
+    /// The mask of the host bits, which follow the network prefix.
     pub fn host_mask(self) -> u128 {
         let shift = 128 - u32::from(self.width - self.prefix);
         u128::MAX.checked_shr(shift).unwrap_or(0)
     }
 
-    /// Without its host bits.
+    /// Returns the address with its host bits set to zero.
     #[must_use]
     pub fn network(self) -> Address {
         Address {
@@ -152,12 +152,12 @@ impl Address {
         HOST.value(self.datum())
     }
 
-    /// Its network.
+    /// Returns the address's network as a `cidr` value.
     pub fn into_cidr(self) -> Value {
         NETWORK.value(self.network().datum())
     }
 
-    /// The text of the address alone.
+    /// Formats the address without its prefix length.
     pub fn host(self) -> String {
         let low = Ipv4Addr::from(self.bits as u32);
         match (self.width, self.bits) {
@@ -168,12 +168,12 @@ impl Address {
         }
     }
 
-    /// The text with the prefix length.
+    /// Formats the address as `address/prefix`.
     pub fn with_length(self) -> String {
         format!("{}/{}", self.host(), self.prefix)
     }
 
-    /// The text, without the prefix length of a single host.
+    /// Formats the address as `address/prefix`, but omits the prefix length for a single host.
     pub fn abbreviated(self) -> String {
         match self.prefix == self.width {
             true => self.host(),

@@ -61,7 +61,7 @@ pub(super) static RECORD_DEFINITION: TypeDefinition = TypeDefinition {
     ..TypeDefinition::new(RECORD, oid::RECORD, "record")
 };
 
-/// Stands for every enum. It is not in the table of types.
+/// The type definition that all enums share. It is not in the table of types.
 pub(in crate::value::datatype) static ENUM_DEFINITION: TypeDefinition = TypeDefinition {
     array: array(2277, "anyarray", "anyarray"),
     length: 4,

@@ -27,7 +27,7 @@ use crate::{budget, key};
 
 pub(crate) use text::{format_in, parse_in};
 
-/// A subtype with its range and multirange types.
+/// A family of range types: an element type (the subtype), its range type and its multirange type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Kind {
     pub subtype: DataType,
@@ -108,7 +108,7 @@ const ABOVE: u8 = 2;
 /// One end of a range. Bounds are compared by their positions.
 #[derive(Clone, Debug)]
 pub struct Bound {
-    /// NULL if the range is unbounded at this end.
+    /// The bound's value. NULL if the range is unbounded at this end.
     pub value: Value,
     position: Vec<u8>,
 }
@@ -123,7 +123,7 @@ impl Bound {
         Ok(Bound { value, position })
     }
 
-    /// The lower bound at a value of the subtype. NULL means that there is none.
+    /// Creates a lower bound from a value of the range's subtype. NULL means unbounded.
     pub fn lower(value: Value, is_inclusive: bool) -> Result<Bound> {
         match (value.is_null(), is_inclusive) {
             (true, _) => Bound::new(value, BELOW),
@@ -132,7 +132,7 @@ impl Bound {
         }
     }
 
-    /// The same for an upper bound.
+    /// Creates an upper bound from a value of the range's subtype. NULL means unbounded.
     pub fn upper(value: Value, is_inclusive: bool) -> Result<Bound> {
         match (value.is_null(), is_inclusive) {
             (true, _) => Bound::new(value, ABOVE),
@@ -149,7 +149,7 @@ impl Bound {
         &self.position[..self.position.len() - 1]
     }
 
-    /// Whether this upper bound and a lower bound leave nothing between them, and share nothing.
+    /// Whether this upper bound is adjacent to the bound `lower`, with neither a gap nor an overlap.
     pub fn meets(&self, lower: &Bound) -> bool {
         !self.value.is_null()
             && self.key() == lower.key()
@@ -230,7 +230,7 @@ impl Range {
     }
 }
 
-/// The union of ranges as a sorted list with gaps.
+/// Returns the union of the ranges as a sorted list, in which overlapping and adjacent ranges are merged.
 pub fn merged(mut all: Vec<Range>) -> Vec<Range> {
     all.sort_by(|a, b| {
         budget::tick();
@@ -273,7 +273,7 @@ fn datum(all: &[Range], has_scales: bool) -> Datum {
 }
 
 impl Kind {
-    /// The kind of a range or multirange type.
+    /// Returns the family that a range or multirange type belongs to. `None` for other types.
     pub fn of_either(data_type: DataType) -> Option<Kind> {
         if !matches!(data_type, DataType::Logical(_)) {
             return None;

@@ -8,7 +8,8 @@ use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 use crate::value::Value;
 
-/// The position of a language gives the OIDs, which are stored. So new ones are appended.
+/// The text search languages. A language's position determines its OIDs, which are stored on disk, so new languages must be
+/// appended.
 pub const LANGUAGES: [&str; 28] = [
     "arabic",
     "armenian",
@@ -197,7 +198,8 @@ fn oid_of(of: LogicalType, text: &str) -> Result<i64> {
     found.map(|(oid, _)| oid).ok_or_else(|| undefined(of, text))
 }
 
-/// What a dictionary does with a word in lower case. A configuration is named by its main dictionary.
+/// A text search dictionary, which defines how a lower-case word is normalised. It also stands for the configuration whose
+/// main dictionary it is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dictionary {
     Simple,
@@ -207,7 +209,7 @@ pub enum Dictionary {
 }
 
 impl Dictionary {
-    /// That of a `regconfig` or a `regdictionary`. Fails with 42704 for an unknown OID.
+    /// Returns the dictionary of a `regconfig` or `regdictionary` value. Fails with 42704 for an unknown OID.
     pub fn of(value: &Value) -> Result<Dictionary> {
         let Value::Logical(own) = value else {
             return Err(Cast::wrong_value(value));
@@ -225,7 +227,7 @@ impl Dictionary {
         }
     }
 
-    /// As a `regdictionary`.
+    /// Converts the dictionary to a `regdictionary` value.
     pub fn to_value(self) -> Value {
         DICTIONARY.value(Datum::Int8(match self {
             Dictionary::Simple => SIMPLE_DICTIONARY,

@@ -71,7 +71,7 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
 pub struct Sparse<'a>(pub &'a [u8]);
 
 impl<'a> Sparse<'a> {
-    /// XX000 for a value of another type.
+    /// Borrows the stored form of a `sparsevec` value. Fails with XX000 for a value of another type.
     pub fn of(value: &'a Value) -> Result<Sparse<'a>> {
         match value {
             Value::Logical(v) if v.data_type() == SPARSEVEC => Ok(Sparse(v.datum().bytes())),
@@ -119,7 +119,8 @@ impl<'a> Sparse<'a> {
         others.fold(sum, |sum, (_, y)| sum + term(0.0, y))
     }
 
-    /// As [`vector::distance_checked`].
+    /// Returns the distance between two sparse vectors. Like [`vector::distance_checked`], it fails if their dimensions
+    /// differ.
     pub fn distance(self, metric: Metric, other: Sparse<'_>) -> Result<f64> {
         vector::check_same_as(NAME, self.dimensions(), other.dimensions())?;
         let dot = || self.sum_with(other, |x, y| x * y);
@@ -137,7 +138,7 @@ impl<'a> Sparse<'a> {
         squares.fold(0.0, |sum, square| sum + square).sqrt()
     }
 
-    /// The vector of length one in the same direction; of zeros, itself.
+    /// Scales the vector to length one. A zero vector is returned unchanged.
     pub fn normalized(self) -> Result<Value> {
         let norm = self.norm();
         let scaled = |(position, x)| (i64::from(position), (f64::from(x) / norm) as f32);
@@ -196,7 +197,7 @@ fn stored(dimensions: i64, entries: &[(i64, f32)]) -> Result<Datum> {
     Ok(Datum::Bytes(bytes.into()))
 }
 
-/// The sparse form of all elements of a vector.
+/// Creates a `sparsevec` value from the elements of a dense vector.
 pub fn from_elements(elements: &[f32]) -> Result<Value> {
     let entries = (0..).zip(elements.iter().copied());
     let entries: Vec<_> = entries.filter(|(_, x)| *x != 0.0).collect();

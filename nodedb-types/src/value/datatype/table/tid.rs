@@ -15,7 +15,7 @@ const LOGICAL: LogicalType = LogicalType {
 
 pub const TID: DataType = DataType::Logical(LOGICAL);
 
-/// Row ids that count as one block.
+/// The number of row ids that map to one block number of a `tid`.
 pub const ROWS_PER_BLOCK: i64 = 128;
 
 pub(super) static DEFINITION: TypeDefinition = TypeDefinition {

@@ -68,7 +68,7 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
     ..TypeDefinition::new(TIMETZ, LOGICAL.oid, "time with time zone")
 };
 
-/// The value of microseconds since midnight and seconds east of UTC.
+/// Creates a `timetz` value from microseconds since midnight and an offset in seconds east of UTC.
 pub fn from_parts(micros: i64, offset: i32) -> Value {
     LOGICAL.value(packed(micros, offset))
 }
@@ -81,7 +81,7 @@ pub fn parts(value: &Value) -> Result<(i64, i32)> {
     }
 }
 
-/// The time of a `timestamptz` in a zone. NULL for an infinite one.
+/// Converts a `timestamptz` to its `timetz` in `zone`. An infinite timestamp gives NULL.
 pub fn of_moment(micros: i64, zone: &TimeZone) -> Result<Value> {
     if !datetime::is_finite(micros) {
         return Ok(Value::Null);
@@ -96,7 +96,7 @@ pub fn parse_in(text: &str, zone: &TimeZone, now_us: Option<i64>) -> Result<Valu
     parse_as(text, zone, DateOrder::default(), now_us)
 }
 
-/// [`parse_in`] with another order of the fields of a date.
+/// Like [`parse_in`], but reads an ambiguous year, month and day in the given order.
 pub fn parse_as(
     text: &str,
     zone: &TimeZone,

@@ -47,7 +47,7 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Term {
     pub word: String,
-    /// Bit `w` is set if the weight `w` matches. 0 matches all.
+    /// A bit mask of the weights that match, with bit `w` for weight `w`. 0 matches all weights.
     pub weights: u8,
     pub is_prefix: bool,
 }
@@ -61,7 +61,7 @@ impl Term {
         }
     }
 
-    /// PostgreSQL sorts lexemes by their descending signed checksum. This number ascends in that order.
+    /// The sort key of the lexeme. It ascends in PostgreSQL's order of lexemes, which is by descending signed checksum.
     pub fn rank(&self) -> u32 {
         !(legacy_crc32(self.word.as_bytes()) ^ 1 << 31)
     }
@@ -91,7 +91,7 @@ pub enum Operator {
 }
 
 impl Operator {
-    /// Fails with 22023 for a distance out of range.
+    /// Creates the phrase operator `<distance>`. Fails with 22023 if the distance is out of range.
     pub fn phrase(distance: i64) -> Result<Operator> {
         let max = LEXEME_POSITION_MAX + 1;
         let distance = u16::try_from(distance).ok().filter(|d| *d <= max);
@@ -118,12 +118,12 @@ const NOT_PRECEDENCE: u8 = 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Height(usize);
 
-/// A query that is not empty.
+/// A node in the tree of a non-empty `tsquery`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Node {
     Term(Term),
     Not(Box<Node>, Height),
-    /// With its left and its right operand.
+    /// A binary operator with its left and right operands.
     Binary(Operator, Box<[Node; 2]>, Height),
 }
 
@@ -139,7 +139,7 @@ fn above(height: usize) -> Result<Height> {
 }
 
 impl Node {
-    /// The query of a value; `None` if it is empty. XX000 for a value of another type.
+    /// Decodes the tree of a `tsquery` value. `None` if the query is empty. Fails with XX000 for a value of another type.
     pub fn of(value: &Value) -> Result<Option<Node>> {
         match value {
             Value::Logical(v) if v.data_type() == TSQUERY => Ok(decode(v.datum().bytes())),
@@ -147,19 +147,19 @@ impl Node {
         }
     }
 
-    /// Fails with 54001 if the tree becomes too deep.
+    /// Applies the operator `!` to the query. Fails with 54001 if the tree becomes too deep.
     pub fn negated(self) -> Result<Node> {
         let height = above(self.height())?;
         Ok(Node::Not(Box::new(self), height))
     }
 
-    /// Fails with 54001 if the tree becomes too deep.
+    /// Combines two queries with a binary operator. Fails with 54001 if the tree becomes too deep.
     pub fn binary(operator: Operator, left: Node, right: Node) -> Result<Node> {
         let height = above(left.height().max(right.height()))?;
         Ok(Node::Binary(operator, Box::new([left, right]), height))
     }
 
-    /// Combines two queries. An empty one is left out.
+    /// Combines two queries with a binary operator. If one is empty (`None`), returns the other.
     pub fn join(
         operator: Operator,
         left: Option<Node>,
@@ -201,7 +201,7 @@ impl Node {
         })
     }
 
-    /// Appends the text form, in parentheses if the operator has less than the precedence `least`.
+    /// Appends the query's text form, in parentheses if its operator's precedence is below `least`.
     pub fn print(&self, least: u8, out: &mut String) {
         budget::tick();
         match self {
@@ -283,7 +283,7 @@ impl Node {
     }
 }
 
-/// The value of a query. Fails with 54000 for a lexeme or a value that is too long.
+/// Encodes a query tree as a `tsquery` value. Fails with 54000 if a lexeme or the value is too long.
 pub fn from_node(root: Option<&Node>) -> Result<Value> {
     encode(root).map(|datum| LOGICAL.value(datum))
 }
@@ -312,7 +312,7 @@ fn decode(stored: &[u8]) -> Option<Node> {
     Node::read(&mut stored.get(8..)?, 0)
 }
 
-/// Reads the text form; `None` for white space. Fails with 42601.
+/// Parses the text of a `tsquery`. `None` if it is only white space. Fails with 42601 for bad syntax.
 pub fn parse(text: &str) -> Result<Option<Node>> {
     let mut scan = Scan::new(text, NAME);
     if !scan.has_more() {

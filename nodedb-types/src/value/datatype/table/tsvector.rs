@@ -53,14 +53,14 @@ pub fn weight_of(letter: char) -> Option<u8> {
 /// One occurrence of a lexeme.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Position {
-    /// From 1 to [`LEXEME_POSITION_MAX`].
+    /// The word's position in the document, from 1 to [`LEXEME_POSITION_MAX`].
     pub at: u16,
     /// An index into [`WEIGHTS`].
     pub weight: u8,
 }
 
 impl Position {
-    /// Positions beyond the last one become the last one.
+    /// Creates a position. `at` is clamped to [`LEXEME_POSITION_MAX`].
     pub fn new(at: usize, weight: u8) -> Position {
         let at = at.min(LEXEME_POSITION_MAX.into()) as u16;
         Position { at, weight }
@@ -75,7 +75,7 @@ pub struct Lexeme<'a> {
 }
 
 impl<'a> Lexeme<'a> {
-    /// Ascending. A stripped lexeme has none.
+    /// The lexeme's positions in ascending order. A stripped lexeme has none.
     pub fn positions(self) -> impl ExactSizeIterator<Item = Position> + use<'a> {
         self.positions.iter().map(|stored| {
             let packed = !u16::from_be_bytes(*stored);
@@ -84,12 +84,12 @@ impl<'a> Lexeme<'a> {
     }
 }
 
-/// A value in its stored form.
+/// A `tsvector` value in its stored form.
 #[derive(Clone, Copy)]
 pub struct Document<'a>(&'a [u8]);
 
 impl<'a> Document<'a> {
-    /// XX000 for a value of another type.
+    /// Borrows the stored form of a `tsvector` value. Fails with XX000 for a value of another type.
     pub fn of(value: &'a Value) -> Result<Document<'a>> {
         match value {
             Value::Logical(v) if v.data_type() == TSVECTOR => Ok(Document(v.datum().bytes())),
@@ -103,7 +103,7 @@ impl<'a> Document<'a> {
         count.map_or(0, |count| u32::from_be_bytes(*count) as usize)
     }
 
-    /// In the order of their bytes.
+    /// Iterates over the lexemes in byte order.
     pub fn lexemes(self) -> impl Iterator<Item = Lexeme<'a>> {
         budget::scan(self.0.len());
         let mut rest = self.0.get(8..).unwrap_or_default();
@@ -124,14 +124,14 @@ pub(super) fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     rest.split_off(..N)?.try_into().ok()
 }
 
-/// Text up to a NUL.
+/// Takes a NUL-terminated string from the front of `rest`.
 pub(super) fn take_word<'a>(rest: &mut &'a [u8]) -> Option<&'a str> {
     let length = rest.iter().position(|byte| *byte == 0)?;
     str::from_utf8(&rest.split_off(..=length)?[..length]).ok()
 }
 
-/// The value of lexemes in any order. Equal lexemes and equal positions are merged; the greatest weight stays.
-/// Fails with 54000 for a lexeme or a value that is too long.
+/// Creates a `tsvector` value from lexemes in any order. Duplicate lexemes and positions are merged, keeping the greatest
+/// weight. Fails with 54000 if a lexeme or the value is too long.
 pub fn from_lexemes<W: AsRef<str>>(lexemes: Vec<(W, Vec<Position>)>) -> Result<Value> {
     encode(lexemes).map(|datum| LOGICAL.value(datum))
 }
@@ -188,7 +188,7 @@ pub(super) fn check_word(word: &str) -> Result<()> {
     crate::text::check_text(word)
 }
 
-/// The text of a `tsvector` or a `tsquery` while it is read.
+/// A scanner over the text of a `tsvector` or a `tsquery`.
 pub(super) struct Scan<'a> {
     pub rest: &'a str,
     text: &'a str,
@@ -226,7 +226,7 @@ impl<'a> Scan<'a> {
         self.take_if(|c| c == wanted).is_some()
     }
 
-    /// The value of a run of digits, saturated.
+    /// Reads a run of digits as a number, saturating on overflow. `None` if no digit follows.
     pub(super) fn number(&mut self) -> Option<usize> {
         let length = self.rest.bytes().take_while(u8::is_ascii_digit).count();
         let (digits, rest) = self.rest.split_at(length);
@@ -234,7 +234,7 @@ impl<'a> Scan<'a> {
         (length > 0).then(|| digits.parse().unwrap_or(usize::MAX))
     }
 
-    /// A lexeme in quotes, or up to white space, a colon or one of `delimiters`.
+    /// Reads a lexeme. Unless it is quoted, it ends at white space, a colon or one of `delimiters`.
     pub(super) fn word(&mut self, delimiters: &str) -> Result<String> {
         let is_quoted = self.take('\'');
         let mut word = String::new();

@@ -6,7 +6,7 @@
 //! floats, though reading would round it to the right one; it goes on to more digits. Neither is
 //! so for nearly every float, as its exponents alone tell ([`Binary::is_plain`]).
 
-/// `d.ddde-x` of a finite double.
+/// Returns the shortest digits of a finite `f64` as PostgreSQL chooses them, in the form `d.ddde-x`.
 pub(super) fn float8(value: f64) -> String {
     let (shortest, binary) = (format!("{value:e}"), of_double(value));
     match binary.is_plain(&shortest) {
@@ -31,7 +31,7 @@ fn choose_double(value: f64, shortest: &str, binary: Binary) -> String {
     )
 }
 
-/// `d.ddde-x` of a finite single.
+/// Returns the shortest digits of a finite `f32` as PostgreSQL chooses them, in the form `d.ddde-x`.
 pub(super) fn float4(value: f32) -> String {
     let bits = value.to_bits();
     let (mantissa, exponent) = (bits & ((1 << 23) - 1), (bits >> 23 & 0xff) as i32);

@@ -20,7 +20,7 @@ pub(super) enum Token {
     Word(String),
     String(String),
     Variable(String),
-    /// In canonical form.
+    /// A number, as its canonical text.
     Number(String),
 }
 

@@ -18,7 +18,8 @@ const SUM: u8 = 3;
 const PRODUCT: u8 = 4;
 
 impl Path {
-    /// Fails with 42601 for bad syntax, 22P02 for an empty text and 54001 for a path that is too deep.
+    /// Parses the text of a `jsonpath`. Fails with 42601 for bad syntax, 22P02 for an empty text and 54001 for a path that
+    /// is too deep.
     pub fn parse(text: &str) -> Result<Path> {
         let mut rest = tokens(text)?;
         if rest.is_empty() {
