@@ -69,6 +69,7 @@ const RULES: &[(&str, Rule)] = &[
     ("assertions", assertions::check),
     ("words", words::check),
     ("terms", words::terms),
+    ("declarations", words::declarations),
     ("links", docs::check),
     ("length of the map", docs::length),
 ];

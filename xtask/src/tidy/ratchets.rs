@@ -1,8 +1,11 @@
-//! Limits that only fall: lines per function, fields per struct, and token rewrites.
+//! Limits that only fall: lines per function, fields per struct, files per type, and token rewrites. A crate also has a
+//! fixed limit of lines.
 //!
 //! Each number is what the product code measures today. The rule fails when the code exceeds a
 //! number. It also fails when the code is below it, so that an improvement is recorded here and
 //! cannot be lost later. Never raise a number.
+
+use std::collections::BTreeMap;
 
 use super::Problem;
 use super::lexer::{Line, find_word, is_word, item_end};
@@ -51,6 +54,15 @@ const RATCHETS: &[Ratchet] = &[
 const REWRITES_PATH: &str = "nodedb-sql/src/rewrite/mod.rs";
 const REWRITES_MAX: usize = 9;
 
+/// The largest types, each with the number of files that have an `impl` block of it.
+const IMPL_FILES_MAX: &[(&str, &str, usize)] = &[
+    ("nodedb-query", "Binder", 88),
+    ("nodedb-control", "Session", 50),
+];
+
+/// The lines of a crate without its tests. A larger one is split.
+const CRATE_LINES_MAX: usize = 80_000;
+
 /// One function or struct.
 struct Item<'a> {
     path: &'a str,
@@ -62,7 +74,58 @@ struct Item<'a> {
 /// Compares the product code with every limit.
 pub(crate) fn check(tree: &Tree) -> Vec<Problem> {
     let sizes = RATCHETS.iter().flat_map(|ratchet| ratchet.check(tree));
-    sizes.chain(rewrites(tree, REWRITES_MAX)).collect()
+    let types = IMPL_FILES_MAX.iter();
+    let types = types.filter_map(|(package, name, max)| impl_files(tree, package, name, *max));
+    let others = rewrites(tree, REWRITES_MAX)
+        .into_iter()
+        .chain(crate_sizes(tree, CRATE_LINES_MAX));
+    sizes.chain(types).chain(others).collect()
+}
+
+/// The product code of each file, with the name of its crate.
+fn product(tree: &Tree) -> impl Iterator<Item = (&str, impl Iterator<Item = &Line>)> {
+    let files = tree.rust().filter(|(path, _)| !is_test_file(path));
+    files.filter_map(|(path, file)| {
+        let (package, _) = path.split_once("/src/")?;
+        Some((package, file.lines.iter().filter(|line| !line.test)))
+    })
+}
+
+fn impl_files(tree: &Tree, package: &str, name: &str, max: usize) -> Option<Problem> {
+    let is_impl = |line: &Line| {
+        let mut words = line
+            .code
+            .split(|c| !is_word(c))
+            .filter(|word| word.len() > 1);
+        words.next() == Some("impl") && words.next() == Some(name)
+    };
+    let files = product(tree).filter(|(own, _)| *own == package);
+    let count: usize = files
+        .map(|(_, mut lines)| usize::from(lines.any(is_impl)))
+        .sum();
+    let what = format!("files with `impl {name}`");
+    if count > max {
+        let what = format!("{count} {what}, at most {max} are allowed");
+        let fix = "write functions that take only the parts that they need";
+        return Some(Problem::new(OWN_PATH, 0, what, fix));
+    }
+    slack(&what, count, max)
+}
+
+fn crate_sizes(tree: &Tree, max: usize) -> Vec<Problem> {
+    let mut sizes = BTreeMap::<&str, usize>::new();
+    for (package, lines) in product(tree) {
+        *sizes.entry(package).or_default() += lines.count();
+    }
+    let problem = |(package, size): (&str, usize)| {
+        let what = format!("{size} lines without tests, at most {max} are allowed");
+        Problem::new(&format!("{package}/Cargo.toml"), 0, what, "split the crate")
+    };
+    sizes
+        .into_iter()
+        .filter(|(_, size)| *size > max)
+        .map(problem)
+        .collect()
 }
 
 impl Ratchet {
@@ -181,6 +244,19 @@ mod tests {
         };
         assert_eq!(sizes(&RATCHETS[0]), [("f", 3), ("g", 1)]);
         assert_eq!(sizes(&RATCHETS[1]), [("A", 2)]);
+    }
+
+    #[test]
+    fn files_of_a_type_and_lines_of_a_crate_are_counted() {
+        let tree = Tree::of(&[
+            ("a/src/a.rs", "impl<'a> Big<'a> {}\nimpl Big<'_> {}"),
+            ("a/src/b.rs", "impl Drop for Big<'_> {}"),
+            ("a/src/tests.rs", "impl Big<'_> {}"),
+        ]);
+        assert!(impl_files(&tree, "a", "Big", 1).is_none());
+        assert!(impl_files(&tree, "a", "Big", 0).is_some());
+        assert!(crate_sizes(&tree, 3).is_empty());
+        assert_eq!(crate_sizes(&tree, 2).len(), 1);
     }
 
     #[test]

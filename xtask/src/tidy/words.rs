@@ -72,6 +72,62 @@ const FORMER_NAMES: &[(&[&str], &str)] = &[
     (&["Wrong", "Understood", "Left", "Said"], "parse error, parse result, next step, clauses"),
 ];
 
+/// Former names of fields and parameters: the name, a word of its type, and the name that it has now.
+const FORMER_VARIABLES: &[(&str, &str, &str)] = &[
+    ("caller", "StatementContext", "context"),
+    ("limits", "Deadline", "deadline"),
+    ("open", "Transaction", "transaction"),
+    ("within", "TransactionRef", "transaction_ref"),
+    ("patience", "LockTimeouts", "lock_timeouts"),
+    ("facts", "NodeConfig", "config"),
+    ("place", "Registered", "registered"),
+];
+
+/// Beginnings of doc comments that only make sense after the comment above them.
+const DEPENDENT_STARTS: &[&str] = &["Nor ", "The same", "Those ", "Likewise", "Ditto"];
+
+/// Finds fields and parameters with a former name, and doc comments that do not stand alone.
+pub(crate) fn declarations(tree: &Tree) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (path, file) in tree.rust().filter(|(path, _)| !is_test_file(path)) {
+        let mut is_in_doc = false;
+        for ((number, line), text) in (1..).zip(&file.lines).zip(file.text.lines()) {
+            let doc = text.trim_start().strip_prefix("/// ");
+            let first = doc.filter(|_| !is_in_doc && !line.test).unwrap_or_default();
+            is_in_doc = text.trim_start().starts_with("///");
+            if let Some(start) = DEPENDENT_STARTS
+                .iter()
+                .find(|start| first.starts_with(**start))
+            {
+                let what = format!("a doc comment starts with \"{}\"", start.trim_end());
+                let fix = "say what the item is: the comment is read alone, in a tooltip";
+                problems.push(Problem::new(path, number, what, fix));
+            }
+            for (name, of, now) in FORMER_VARIABLES {
+                if find_word(&line.code, name).any(|at| has_type(&line.code[at + name.len()..], of))
+                {
+                    let what = format!("`{name}` is a former name for a `{of}`");
+                    problems.push(Problem::new(
+                        path,
+                        number,
+                        what,
+                        &format!("call it `{now}`"),
+                    ));
+                }
+            }
+        }
+    }
+    problems
+}
+
+/// Whether the code after a name declares it with a type, or with a pointer to one or an option of one.
+fn has_type(code: &str, wanted: &str) -> bool {
+    let declared = code.strip_prefix(": ").unwrap_or_default();
+    let mut words = declared.split(|c| !is_word(c));
+    let is_wrapper = |word: &&str| word.len() < 2 || ["mut", "Rc", "Arc", "Option"].contains(word);
+    words.find(|word| !is_wrapper(word)) == Some(wanted)
+}
+
 /// Files in which a former name has its ordinary meaning: a compiled expression is a program.
 const ORDINARY_USES: &[&str] = &[
     "nodedb-executor/src/run/join/program.rs",
@@ -207,6 +263,22 @@ mod tests {
             .into_iter()
             .map(|p| p.line)
             .collect()
+    }
+
+    #[test]
+    fn former_variables_and_dependent_comments_are_found() {
+        let lines = |text: &str| -> Vec<usize> {
+            let found = declarations(&Tree::of(&[("a/src/a.rs", text)]));
+            found.iter().map(|problem| problem.line).collect()
+        };
+        assert_eq!(lines("fn f(limits: &'a Deadline) {}"), [1]);
+        assert_eq!(
+            lines("struct A {\n    open: Option<Rc<Transaction>>,\n}"),
+            [2]
+        );
+        assert!(lines("fn f(limits: &Limits, open: Vec<Transaction>) {}").is_empty());
+        assert_eq!(lines("/// The same for views.\nfn f() {}"), [1]);
+        assert!(lines("/// Drops a view.\n/// The same lock is taken.\nfn f() {}").is_empty());
     }
 
     #[test]
