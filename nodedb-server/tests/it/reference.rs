@@ -12,7 +12,6 @@ use nodedb_expr::function::{Argument, Function, Returns, reference};
 use nodedb_expr::volatility::Volatility;
 use nodedb_server::Node;
 use nodedb_server::config::SETTINGS;
-use nodedb_server::functions;
 use nodedb_sql::statement::{STATEMENTS, UNSUPPORTED, UNSUPPORTED_OBJECTS};
 use nodedb_types::SqlState;
 use nodedb_types::datatype::{Comparison, TYPES};
