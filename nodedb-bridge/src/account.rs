@@ -25,8 +25,8 @@ const KEPT_BYTES: usize = 1 << 20;
 
 static AFTER_PEAK: OnceLock<Thread> = OnceLock::new();
 
-/// Unparks a thread each time that a pool's use falls from over a quarter of its limit to under an eighth. The allocator
-/// then holds much free memory that no account is charged with. Only the first call has an effect.
+/// Registers a thread to be unparked whenever a memory pool's use falls from over a quarter of its limit to under an
+/// eighth. After such a peak, the allocator holds much free memory. Only the first call has an effect.
 pub fn unpark_after_peaks(thread: Thread) {
     AFTER_PEAK.get_or_init(|| thread);
 }
@@ -154,7 +154,7 @@ impl MemoryPool {
     }
 }
 
-/// Bytes of a pool that are in use without an account, until this is dropped.
+/// A guard that counts bytes against a memory pool directly, without an account. Dropping it releases the bytes.
 pub(crate) struct Loan {
     pool: Arc<MemoryPool>,
     bytes: usize,
@@ -166,7 +166,7 @@ impl Drop for Loan {
     }
 }
 
-/// Bytes held for one statement, on whatever thread. Charges beyond the limit fail with 53200.
+/// Tracks the memory that one statement holds, across all threads. A charge beyond the limit fails with 53200.
 #[derive(Debug)]
 pub struct MemoryAccount {
     used: AtomicUsize,
@@ -283,7 +283,7 @@ impl MemoryAccount {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// The claimant whose share of the pool this account uses.
+    /// Returns the claimant, such as a role, whose fair share of the memory pool this account uses.
     pub fn claimant(&self) -> Claimant {
         (self.pool.as_ref()).map_or(Claimant::Superuser, |pool| pool.claimant)
     }
@@ -330,7 +330,7 @@ impl Charge {
     }
 }
 
-/// A charge that lasts until all clones are dropped. It takes no part in comparisons.
+/// A memory charge that is released when its last clone is dropped. Equality comparisons ignore it.
 #[derive(Clone, Debug, Default)]
 pub struct SharedCharge {
     _charge: Option<Arc<Charge>>,

@@ -54,8 +54,8 @@ impl Clock {
         self.is_following.store(is_following, Ordering::SeqCst);
     }
 
-    /// Sets the timestamp that the clock will not pass. A leader logs this ceiling, and the next leader starts above it. So
-    /// any snapshot or stream position that a client has seen is below all later commits, even if the wall clocks differ.
+    /// Sets the ceiling above which the clock stops following the wall time. A leader logs its ceiling, and the next leader
+    /// starts above it. So later commits are above every timestamp that a client has seen, even if the wall clocks differ.
     pub fn set_ceiling(&self, ceiling: CommitTs) {
         self.ceiling.store(ceiling.0, Ordering::SeqCst);
     }
@@ -85,7 +85,7 @@ impl Clock {
         first..first + count
     }
 
-    /// The last timestamp given: everything committed so far is at or below it.
+    /// Returns the most recently issued timestamp. All commits so far are at or below it.
     pub fn now(&self) -> CommitTs {
         CommitTs(self.last.load(Ordering::SeqCst))
     }

@@ -37,8 +37,8 @@ pub fn for_connections() -> usize {
     limit - 2 * reserve_of(limit)
 }
 
-/// Returns a file or a socket that was just opened for a client. Closes it and fails with `EMFILE` if it lies in the
-/// reserve.
+/// Checks a file or socket that was just opened for a client, and returns it. If it uses one of the reserved file
+/// descriptors, closes it and fails with `EMFILE`.
 pub fn check<T: AsRawFd>(opened: T) -> io::Result<T> {
     let limit = ffi::descriptor_limit();
     match (opened.as_raw_fd() as usize) < limit - reserve_of(limit) {
@@ -66,14 +66,14 @@ struct State {
     last_number: u64,
 }
 
-/// Counts a connection among the [`Openings`] until it is dropped.
+/// A guard that counts one connection as unauthenticated in [`Openings`], until the guard is dropped.
 pub struct Opening {
     all: Openings,
     address: Claimant,
     number: u64,
 }
 
-/// Tells the task of a connection that it must close it.
+/// A signal that an unauthenticated connection has been evicted and must be closed.
 pub struct Eviction(oneshot::Receiver<()>);
 
 impl State {
@@ -99,7 +99,7 @@ impl State {
 }
 
 impl Openings {
-    /// Counts a new connection, and evicts others so that there are at most `capacity`.
+    /// Registers a new unauthenticated connection. Evicts older ones so that at most `capacity` remain.
     pub fn enter(&self, address: Claimant, capacity: usize) -> (Opening, Eviction) {
         let mut state = lock(&self.0);
         while state.count >= capacity && state.evict().is_some() {}

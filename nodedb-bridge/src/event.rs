@@ -40,8 +40,8 @@ pub struct WriteEvent {
 pub struct EventBatch {
     pub shard: ShardId,
     pub lsn: Lsn,
-    /// The number of this part, from 0. The log reader counts by frame and the event bus by
-    /// collection. A core always sends 0.
+    /// The batch's number among the parts of its commit, from 0. A core always sends 0. The log reader numbers the parts by
+    /// WAL frame, and the event bus by collection.
     pub part: u32,
     pub commit_ts: CommitTs,
     pub events: Vec<WriteEvent>,
@@ -53,13 +53,13 @@ pub struct EventBatch {
 #[derive(Debug)]
 pub enum Emitted {
     Batch(EventBatch),
-    /// Commits from this timestamp on were not sent; they are in the log.
+    /// The event ring was full, so the commits from this timestamp on were not sent. They must be read from the log.
     Overflow {
         from: CommitTs,
     },
 }
 
-/// A core's promise: every commit of this core below `low` has been emitted.
+/// A core's low-water mark. The core has sent all its commits below `low` to the event plane.
 #[derive(Debug)]
 pub struct LowMark {
     pub core: CoreId,

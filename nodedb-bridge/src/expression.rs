@@ -36,7 +36,8 @@ pub trait BatchExpression: Send + Sync + Debug {
     fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef>;
 }
 
-/// A column of a collection, or a field of the documents in a column. It has the type of the column.
+/// An input of an expression: a whole column, or one field of the documents in a column. In both cases it has the column's
+/// type.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Input {
     /// The column's position in the collection.
@@ -50,7 +51,8 @@ impl Input {
         Input { column, path: None }
     }
 
-    /// The value in a row, in its stored form. `None` for NULL, and for a field that is missing or `null`.
+    /// Returns the stored bytes of this column or field in `row`. Returns `None` for NULL, and for a field that is missing
+    /// or JSON `null`.
     #[inline(always)]
     pub fn stored<'a>(&self, row: &RowView<'a>) -> Result<Option<&'a [u8]>> {
         let stored = row.column_bytes(self.column)?;

@@ -37,7 +37,7 @@ impl Waiting {
     }
 }
 
-/// A flag that says whether an item is in a notification queue, so that it is queued at most once.
+/// A flag that is set while an item is in a notification queue. It keeps the item from being queued twice.
 #[derive(Debug, Default)]
 pub(crate) struct Queued(AtomicBool);
 
@@ -48,8 +48,8 @@ impl Queued {
         !self.0.swap(true, Ordering::AcqRel)
     }
 
-    /// Clears the flag after the item was popped from the queue. Updates that were published without queueing are visible
-    /// afterwards. That needs an atomic swap, because a plain store would not order them.
+    /// Clears the flag after the item was popped from the queue. The caller then sees all updates that were published while
+    /// the item was queued. This needs an atomic swap, because a plain store would not give that ordering.
     pub(crate) fn remove(&self) {
         self.0.swap(false, Ordering::AcqRel);
     }

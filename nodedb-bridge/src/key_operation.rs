@@ -80,22 +80,22 @@ pub trait KeyRows {
     /// The current time, in microseconds since 1970.
     fn now_us(&self) -> i64;
 
-    /// Says which rows the operation will ask for, so that they are read together.
+    /// Announces the keys that the operation will read, so that their rows can be loaded together.
     fn expect(&mut self, table: usize, keys: &[Vec<u8>]) -> Result<(), Stop>;
 
-    /// The row under a key; `None` when there is none. `table`: a position in [`Run::collections`].
+    /// Returns the row with this key, or `None` if there is none. `table` is a position in [`Run::collections`].
     fn get(&mut self, table: usize, key: &[u8]) -> Result<Option<KeyRow>, Stop>;
 
-    /// The rows whose keys have this prefix, in key order. The request fails if there are more than
-    /// [`LISTED_MAX`]. The operation must first read a row that every writer of these rows also
-    /// writes.
+    /// Returns the rows whose keys have this prefix, in key order. The request fails if there are more than [`LISTED_MAX`].
+    ///
+    /// Before listing, the operation must read a guard row: one that is written whenever any of the listed rows is.
     fn list(&mut self, table: usize, prefix: &[u8]) -> Result<Arc<[ListedRow]>, Stop>;
 
     /// Inserts, replaces or deletes the row under a key. Fails in a read-only request.
     fn put(&mut self, table: usize, key: &[u8], row: Option<Vec<u8>>) -> Result<(), Stop>;
 }
 
-/// Key operations for one core, in their order.
+/// A request to run a sequence of key operations on one core.
 #[derive(Debug, Clone)]
 pub struct Run {
     pub collections: Arc<[CollectionId]>,
@@ -103,8 +103,8 @@ pub struct Run {
     /// Whether the core may answer before the writes are durable. A crash may then lose the latest writes, although reads
     /// have seen them.
     pub is_lazy: bool,
-    /// The operations come from several clients. If the request fails without an effect, each
-    /// client sends its own again.
+    /// Whether the request combines the operations of several clients. If it fails without any effect, each client's
+    /// operations are sent again separately.
     pub is_batch: bool,
 }
 

@@ -41,8 +41,8 @@ thread_local! {
     static INLINE_NS: Cell<u64> = const { Cell::new(INLINE_NS_MAX) };
 }
 
-/// Runs a task with a larger time budget. Its budget scopes may take `factor` times as long as those of the thread's other
-/// tasks.
+/// Runs a task with a larger time budget. Each of its synchronous computations (budget scopes) may run `factor` times as
+/// long as usual.
 pub async fn with_longer_scopes<T>(factor: u64, task: impl Future<Output = T>) -> T {
     struct Restore(u64);
     impl Drop for Restore {
@@ -79,7 +79,7 @@ impl Stop {
     }
 }
 
-/// Enforces the limits of the budget scopes that run on one thread.
+/// Enforces the time and memory limits of the computations (budget scopes) that run on one thread.
 pub struct Supervisor {
     /// `None` on a thread that serves many statements, where a scope has a fixed amount of CPU time.
     stop: Option<Stop>,
@@ -104,7 +104,8 @@ impl Supervisor {
         Supervisor::govern(Some(stop), Box::new(move || account.clone()))
     }
 
-    /// Enforces limits on a worker or core thread. `account` returns the account to charge for one large budget scope.
+    /// Enforces time and memory limits on the calling worker or core thread. `account` is called to get the account that a
+    /// large computation is charged to.
     pub fn of_shared_thread(account: impl Fn() -> Arc<MemoryAccount> + 'static) -> Governed {
         Supervisor::govern(None, Box::new(account))
     }
@@ -210,7 +211,8 @@ impl Offload {
         Ok(Offload(Arc::new(threads)))
     }
 
-    /// Runs `work` in a scope whose memory is charged to `account`. Fails with 53300 when too many jobs wait.
+    /// Starts `work` on an offload thread, and charges its memory to `account`. Fails with 53300 if too many jobs are
+    /// waiting.
     pub fn start<T: Send + 'static>(
         &self,
         account: Arc<MemoryAccount>,

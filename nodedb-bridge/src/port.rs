@@ -53,12 +53,12 @@ pub struct LogQuery {
     pub from: Option<EventPosition>,
     /// The start of the stream. Earlier commits are not returned, even if the log still has them.
     pub since: CommitTs,
-    /// Only commits below this timestamp are read. They are all final: their cores have published that the logs contain
-    /// them.
+    /// The exclusive upper bound on the commit timestamps to read. All commits below it are known to be in the logs.
     pub before: CommitTs,
-    /// The commit at which the table was changed. The read ends before it, if it is earlier than `before`.
+    /// The timestamp of the table's next schema change, if that ends the read. The read stops before the earlier of this
+    /// and `before`.
     pub until: CommitTs,
-    /// The number of bytes at the end of the log that are retained. This reader treats older log as gone.
+    /// The size in bytes of the log's tail that may be read. Older log is treated as removed.
     pub retention_bytes: u64,
     /// The approximate maximum size of the rows in one page, in bytes. A page holds the rows of at least one log record.
     pub bytes_max: usize,
@@ -70,7 +70,7 @@ pub struct LogPage {
     pub batches: Vec<EventBatch>,
     /// The position at which the next page starts. `None` if everything that the query asks for has been read.
     pub next: Option<EventPosition>,
-    /// The oldest commit that is kept, at most [`LogQuery::before`].
+    /// The timestamp of the oldest commit that the log retains, capped at [`LogQuery::before`].
     pub oldest: CommitTs,
     /// Whether the caller must repeat the same query, because the log is still being searched and nothing was read yet.
     pub again: bool,
@@ -145,7 +145,8 @@ impl TableEvent {
     }
 }
 
-/// A stream's table between two schema changes, as one reader may see it.
+/// One version of a change stream's table, which lasts from one schema change to the next. It includes the columns and rows
+/// that one reader may see.
 #[derive(Clone, Debug)]
 pub struct TableVersion {
     /// The first commit of this table version. The version ends where the next one begins.
@@ -174,7 +175,8 @@ pub struct StreamRequest {
     pub since: Option<CommitTs>,
     /// Whether the read continues with later commits. Otherwise it ends with the last commit before the read began.
     pub follow: bool,
-    /// Evaluates the row predicates of the table versions. The read counts against the claimant of this delegate's account.
+    /// Evaluates the row filters of the table versions on the reader's behalf. Its memory account also determines whose
+    /// fair share the read counts against.
     pub delegate: Delegate,
 }
 
@@ -192,15 +194,15 @@ pub trait StreamReader: Send + Sync {
 /// A consumer's request to the event plane.
 #[derive(Clone, Debug)]
 pub enum FeedRequest {
-    /// Reads the next events of a collection that are below `until`. `until` must be above `from`, and at most the next
-    /// timestamp. Fails with 55000 if the events are no longer in the log.
+    /// Reads a page of a collection's events, from `from` up to but excluding `until`. `until` must be above `from`, and at
+    /// most the clock's next timestamp. Fails with 55000 if the events are no longer in the log.
     Page {
         collection: CollectionId,
         from: EventPosition,
         until: CommitTs,
     },
-    /// Waits until these collections may have events from this commit on. The answer has no batches, and there are no
-    /// events before its `next`.
+    /// Waits until one of the collections may have events at or after `from`. The reply is an empty page, whose `next` is
+    /// the earliest position at which such events can be.
     Wait {
         collections: Vec<CollectionId>,
         from: CommitTs,
@@ -215,7 +217,7 @@ pub struct FeedPage {
     pub next: EventPosition,
 }
 
-/// The event plane's end of a [`FeedRequest`].
+/// The channel on which the event plane answers a [`FeedRequest`].
 pub type FeedAnswer = oneshot::Sender<Result<FeedPage>>;
 
 /// The rows of a change stream in commit order, in pieces of bounded size. The event plane prepares one piece ahead and
@@ -381,10 +383,11 @@ pub trait Backup: Send {
     /// checkpoints.
     fn needs_checkpoint(&self) -> bool;
 
-    /// Takes the current checkpoints into the backup.
+    /// Adds the shards' current checkpoints to the backup.
     fn take_checkpoint(&mut self) -> Result<()>;
 
-    /// Copies everything up to a commit that every core has logged, and completes the backup.
+    /// Copies all data up to the commit `until`, and completes the backup. Every core must already have logged its commits
+    /// up to that timestamp.
     fn copy(&mut self, until: CommitTs) -> Result<BackupReport>;
 }
 

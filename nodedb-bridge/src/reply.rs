@@ -48,8 +48,8 @@ pub enum Frame {
     Answers(Vec<Box<[u8]>>),
     /// The statistics that BM25 scores need, for the shards of one core.
     Statistics(TextStatistics),
-    /// A participant's final vote that it is ready to commit. `chunks` are the separate ids under which it has logged
-    /// chunks of the transaction.
+    /// A participant's final vote that it is ready to commit. `chunks` are the additional transaction ids under which it
+    /// has logged chunks of bulk loads.
     Vote {
         prepare_ts: CommitTs,
         chunks: Box<[TxnId]>,
@@ -93,7 +93,7 @@ impl Header {
     }
 }
 
-/// A group of reply streams that one task reads, and that it cannot use until all of them have ended.
+/// A group of reply streams that one task reads. The task needs the complete replies of all of them before it can continue.
 pub struct Gathering {
     /// Streams that have not ended.
     left: Countdown,
@@ -171,8 +171,10 @@ pub enum Sent {
 }
 
 impl ReplyWriter {
-    /// Counts a new stream and its batches until both ends are dropped. The stream must not be part of a [`Gathering`],
-    /// whose reader is not woken for a single batch.
+    /// Attaches a meter to a new stream. The stream and its batches then count against a role's share of memory, until both
+    /// ends are dropped.
+    ///
+    /// The stream must not be part of a [`Gathering`], because the reader of a gathering is not woken for a single batch.
     pub fn meter(&mut self, reader: &mut ReplyReader, meter: Meter) {
         assert!(self.header.gathering.is_none(), "it could wait for ever");
         self.meter = Some(Arc::new(meter));
@@ -227,7 +229,8 @@ impl ReplyWriter {
         self.header.writer_gone.store(true, Ordering::Release);
     }
 
-    /// Whether a frame would be taken now. If not, the reader wakes the core when it takes the next frame.
+    /// Whether the stream has room for another frame. If it has none, the reader will wake the core when it takes the next
+    /// frame.
     pub fn has_credit(&self) -> bool {
         self.has_room() || {
             self.header.writer_waits.announce();
@@ -248,8 +251,9 @@ impl ReplyWriter {
         self.header.gathering.is_none() && self.ring.slots() < self.ring.buffer().capacity()
     }
 
-    /// Whether the reader has waited for a frame since the last probe. If so, the caller must wake it through the doorbell.
-    /// The reader then answers the next probe, unless it is busy with something else.
+    /// Checks whether the reader is waiting for this stream. Returns true if it has waited for a frame since the last
+    /// probe, and always for a stream in a [`Gathering`]. After a true result, the caller must wake the reader through the
+    /// doorbell. The reader then waits again unless it is busy, which the next probe detects.
     pub fn probe(&self) -> bool {
         self.header.gathering.is_some() || !self.header.is_probed.swap(true, Ordering::Relaxed)
     }
@@ -326,7 +330,7 @@ impl Drop for ReplyReader {
     }
 }
 
-/// A core's end of the ring that tells one worker which of its streams have news.
+/// A core's end of the ring that tells one worker which of its reply streams have new frames.
 pub struct Doorbell {
     ring: rtrb::Producer<Arc<Header>>,
     wake: Arc<Wake>,
@@ -334,7 +338,7 @@ pub struct Doorbell {
 }
 
 impl Doorbell {
-    /// Queues a stream, at most once until the pump has seen it.
+    /// Queues a notification for the stream's reader. Does nothing if the stream is still queued from an earlier call.
     pub fn queue(&mut self, stream: &Arc<Header>) {
         if stream.queued.add() {
             let pushed = self.ring.push(stream.clone());
@@ -344,7 +348,8 @@ impl Doorbell {
         }
     }
 
-    /// Wakes the worker if any stream was queued since the last call, so once per batch. Returns whether it did.
+    /// Wakes the worker if any stream was queued since the last call, and returns whether it did. So a batch of
+    /// notifications costs one wake-up.
     pub fn ring(&mut self) -> bool {
         let has_news = std::mem::take(&mut self.rung);
         if has_news {
@@ -380,7 +385,8 @@ impl Pump {
     }
 }
 
-/// Creates the pump of one worker, and a doorbell to it for each of `cores` cores.
+/// Creates the rings through which `cores` cores notify one worker of replies. Returns the worker's end, and one doorbell
+/// for each core.
 pub(crate) fn doorbells(
     cores: usize,
     streams_max: usize,

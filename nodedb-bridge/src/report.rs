@@ -11,10 +11,11 @@ pub struct CoreReport {
     /// Collections that the core's shards know, with their schema.
     pub collections: Vec<Arc<Collection>>,
     pub indexes: Vec<Arc<Index>>,
-    /// The bytes of log that the core's shards retain for the streams of each user collection, or `None` if they emit no
-    /// events. A collection has a single entry if all shards agree.
+    /// The change capture state of each user collection: the bytes of log retained for its streams, or `None` if it emits
+    /// no events. A collection has several entries only if the core's shards disagree.
     pub emitting: Vec<(CollectionId, Option<NonZeroU64>)>,
-    /// The node's tables that are set aside. Their definition on the core may be a placeholder.
+    /// The node's tables that are set aside because a shard cannot load or replay them. The core may have only a
+    /// placeholder for their definitions.
     pub set_aside: Vec<CollectionId>,
     /// Live rows of user collections.
     pub rows: u64,

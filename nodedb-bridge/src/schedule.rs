@@ -49,7 +49,8 @@ pub fn prompt() {
     change(|attributes| attributes.sched_runtime = PROMPT_SLICE_NS);
 }
 
-/// Gives the calling thread the time slice of a core. Threads that have called [`prompt`] preempt it, and it may yield.
+/// Gives the calling thread the scheduler time slice of a data plane core. Threads that have called [`prompt`] can preempt
+/// it. It is allowed to yield.
 pub fn steady() {
     change(|attributes| attributes.sched_runtime = STEADY_SLICE_NS);
 }

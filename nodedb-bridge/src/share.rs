@@ -27,7 +27,7 @@ pub enum Claimant {
     Superuser,
     /// The role that has logged in, or the owner of a job. `SET ROLE` does not change it.
     Role(RoleId),
-    /// Clients that have not logged in yet.
+    /// The clients from one network address that have not logged in yet.
     Address(IpAddr),
 }
 

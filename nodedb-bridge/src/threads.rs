@@ -81,8 +81,8 @@ pub struct Place {
     absences: Arc<AtomicUsize>,
 }
 
-/// A guard during which a job has given up its slot in the pool. When it is dropped, the job gets the slot back at once,
-/// even beyond its fair share.
+/// A guard that frees a job's slot in the thread pool while the job waits. Dropping the guard retakes the slot at once,
+/// even if that exceeds the job's fair share.
 pub struct Absence(Place);
 
 impl Place {

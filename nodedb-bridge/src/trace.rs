@@ -85,7 +85,7 @@ pub enum Attribute {
 pub struct SpanData {
     pub context: SpanContext,
     pub parent_id: Option<u64>,
-    /// A link to a span of another trace, under which the children of this span are recorded.
+    /// A link to a span of another trace. The work that this span stands for is recorded under the linked span.
     pub link: Option<SpanContext>,
     pub name: String,
     pub kind: SpanKind,
@@ -200,7 +200,8 @@ impl Tracer {
         guard
     }
 
-    /// Moves the queued commits into the lookup table, which makes room in the queue. Takes a lock.
+    /// Moves the recently traced commits from their queue into the lookup table, so that the queue has room again. Takes a
+    /// lock.
     pub fn sort_commits(&self) {
         drop(self.commits());
     }
@@ -237,7 +238,8 @@ impl Parent {
         (self.tracer).span(self.tracer.context(parent), parent, name, kind)
     }
 
-    /// Lets the consumers of a commit continue this trace.
+    /// Records this span as the origin of the commit at `commit_ts`, so that consumers of the commit's events can continue
+    /// the trace.
     pub fn note_commit(&self, commit_ts: CommitTs) {
         // With a full queue the trace ends at the commit.
         let _ = self.tracer.noted.try_send((commit_ts, self.context));

@@ -8,7 +8,7 @@ pub enum Upcall {
     /// A round of checkpoints has ended.
     Checkpointed {
         core: CoreId,
-        /// Shards and bytes written, or why the round was given up.
+        /// The number of shards and the number of bytes that were written, or the error that ended the checkpoint round.
         outcome: Result<(u64, u64)>,
         took_ns: u64,
     },

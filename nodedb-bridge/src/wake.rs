@@ -62,8 +62,8 @@ impl Wake {
         }
     }
 
-    /// Wakes a sleeping owner early, because a producer will send something soon, and pins it to `processor`. The owner
-    /// learns the reason from [`Wake::was_ahead`]. If it sleeps again before the message arrives, it is woken again.
+    /// Wakes the owning thread ahead of a message that will be sent soon, and pins it to `processor`. The thread can detect
+    /// an early wake-up with [`Wake::was_ahead`]. If it goes back to sleep before the message arrives, it is woken again.
     pub fn notify_ahead(&self, processor: usize) {
         if self.sleeping.take_early() {
             self.ahead.store(true, Ordering::Relaxed);

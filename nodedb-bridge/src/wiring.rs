@@ -33,12 +33,12 @@ pub struct CoreEnds {
     pub events: rtrb::Producer<Emitted>,
     pub event_wake: Arc<Wake>,
     pub low: Arc<LowMark>,
-    /// The durable end of the core's log, as a log position of the data plane. It is stored before `low` is raised. So a
-    /// reader that has seen `low` finds all commits below it in the log.
+    /// The position of the durable end of the core's WAL. The core updates it before it raises the low-water mark `low`. So
+    /// all commits below an observed `low` are in the log up to this position.
     pub log_end: Arc<AtomicU64>,
     /// Bytes that all cores together have logged since the start.
     pub logged: Arc<AtomicU64>,
-    /// The tables that are set aside. All cores share this list.
+    /// The tables that are set aside because a shard cannot use them. All cores share this list.
     pub set_aside: Arc<SetAsideList>,
     pub wake: Arc<Wake>,
     /// The core's rings to and from the Raft thread. Only a cluster node has them; see [`crate::replica::wire`].

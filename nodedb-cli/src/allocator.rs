@@ -90,11 +90,11 @@ pub fn limit_free_memory() {
     }
 }
 
-/// Starts a thread that returns glibc's free memory to the system. Without it, small free blocks stay in the arena of the
-/// thread that had them, while the next large statement grows another arena.
+/// Starts a thread that returns glibc's free memory to the system. Otherwise small free blocks stay in one thread's arena,
+/// while the next large statement grows another arena.
 ///
-/// It wakes when a large block is allocated and after statements have used much. It acts only if the process holds more
-/// than half of `limit` bytes.
+/// The thread wakes when a large block is allocated, and after a peak in the memory use of statements. It acts only if the
+/// process holds more than half of `limit` bytes.
 pub fn start_trimmer(limit: u64) {
     #[cfg(all(target_env = "gnu", not(feature = "jemalloc")))]
     {

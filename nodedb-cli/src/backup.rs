@@ -90,7 +90,7 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
     Ok(Exit::Good)
 }
 
-/// Reads every byte of a directory and says what is wrong.
+/// Runs `ndb check`, which reads every byte of a directory and prints the problems that it finds.
 pub fn check(check: &Check) -> Result<Exit> {
     let found = backup::check(&check.directory)?;
     let mut out = std::io::stdout().lock();

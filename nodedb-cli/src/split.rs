@@ -26,7 +26,7 @@ pub struct Token<'t> {
 }
 
 impl Token<'_> {
-    /// Whether it is this keyword, in any case, or this symbol.
+    /// Whether the token is the keyword or symbol `text`. Keywords are compared without regard to case.
     pub fn is(&self, text: &str) -> bool {
         self.text.eq_ignore_ascii_case(text)
     }
@@ -94,7 +94,8 @@ pub fn end_of_statement(text: &str) -> Option<usize> {
     Some(end.end())
 }
 
-/// The semicolon that ends the first statement or, with `stops_at_backslash`, an earlier backslash.
+/// Returns the semicolon that ends the first statement. If `stops_at_backslash` is set and a backslash comes earlier,
+/// returns the backslash instead.
 pub fn first_boundary(text: &str, stops_at_backslash: bool) -> Option<Token<'_>> {
     let (mut depth, mut body) = (0usize, Body::default());
     for token in tokens(text) {

@@ -17,7 +17,8 @@ const DEFAULT_PORT: u16 = 6433;
 pub(crate) struct Address {
     pub(crate) user: String,
     pub(crate) password: String,
-    /// An access token, or the token with which a process connects to the node that it runs itself. Otherwise empty.
+    /// The token that authenticates the connection, or an empty string. It is either an access token, or the token of a
+    /// node that runs in this process.
     pub(crate) pass: String,
     pub(crate) host: String,
     pub(crate) port: u16,

@@ -30,8 +30,8 @@ impl Channel {
         }
     }
 
-    /// Returns the connection for the next request, and reconnects if needed. A new connection is a new session, so the
-    /// loss of the old one is always reported first.
+    /// Returns the connection for the next request, and reconnects if needed. It reconnects only after a request has
+    /// reported the lost connection, because a new connection is a new session.
     pub(crate) async fn current(&self) -> Result<Cow<'_, Connection>> {
         let cluster = self
             .cluster
@@ -52,7 +52,7 @@ impl Channel {
         self.current().await?.send_sql(text, params).await
     }
 
-    /// Sends any request but a COPY as it is, and streams its rows.
+    /// Sends a raw protocol request and streams its rows. The request must not be a `COPY`.
     pub async fn request(&self, request: &Request) -> Result<Rows> {
         self.current().await?.send(request).await
     }

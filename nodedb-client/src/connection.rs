@@ -250,7 +250,7 @@ impl Connection {
     }
 }
 
-/// The pieces of one answer.
+/// The stream of frames that the server sends in response to one request.
 pub(crate) struct Answer {
     number: u32,
     pieces: mpsc::Receiver<Result<Piece>>,

@@ -11,7 +11,7 @@ const BUDGET: Budget = Budget {
     rows: 10_000,
 };
 
-/// The rows of a query, and the related rows that are fetched for each of them.
+/// A request for the rows of a query, together with the rows that foreign keys relate to each of them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fetch {
     level: Level,
@@ -39,19 +39,22 @@ impl Fetch {
         self.with(name, true, rows.into())
     }
 
-    /// Adds the row to which each row refers by a foreign key, if that row meets the filter.
+    /// Also fetches, for each row, the parent row that its foreign key refers to. A parent that does not match the filter
+    /// of `row` is left out.
     pub fn one(self, name: &str, row: impl Into<Fetch>) -> Fetch {
         self.with(name, false, row.into())
     }
 
-    /// Says which foreign key leads to these rows, if there are several: by its name, or by a referring column.
+    /// Chooses the foreign key by which these related rows are found, if there are several. `foreign_key` is the
+    /// constraint's name or a referencing column.
     pub fn via(mut self, foreign_key: &str) -> Fetch {
         self.via = Some(foreign_key.to_owned());
         self
     }
 
-    /// Sets the maximum number of levels below the root, and the maximum number of rows that the limits of all levels may
-    /// allow together. The default is 4 levels and 10,000 rows. Only the root's budget is used.
+    /// Limits the size of the fetch. `depth` is the maximum number of levels below the root, and `rows` is the maximum
+    /// total of rows that the levels' limits may allow. The default is 4 levels and 10,000 rows. Only the root's budget is
+    /// used.
     pub fn budget(mut self, depth: u32, rows: u64) -> Fetch {
         self.budget = Budget { depth, rows };
         self
@@ -146,7 +149,7 @@ impl FromTree for Tree {
     }
 }
 
-/// A Rust type that holds the values of SQL types without loss. Only `Option` and [`Value`] take NULL.
+/// A Rust type that a SQL value can be converted to without loss. Only `Option` and [`Value`] accept NULL.
 pub trait FromValue: Sized {
     fn from_value(value: Value) -> Option<Self>;
 }
@@ -192,8 +195,8 @@ from_value! {
 }
 
 impl Channel {
-    /// Runs a fetch as one statement. Fails with 54000 if it could exceed its budget. So the root and each to-many relation
-    /// need a limit.
+    /// Runs a fetch as one statement. Fails with 54000 if the result could exceed the fetch's budget of levels and rows.
+    /// The root and each to-many relation therefore need a limit.
     pub async fn fetch<T: FromTree>(&self, fetch: impl Into<Fetch>) -> Result<Vec<T>> {
         let Fetch { level, budget, .. } = fetch.into();
         let request = wire::Fetch {

@@ -167,7 +167,8 @@ pub struct Step {
     pub step: String,
     /// The step's expression as SQL, with the query's values as parameters.
     pub expression: Option<String>,
-    /// The values that decide the step, or the reason of the result.
+    /// The values that decided this step's outcome. For the final `result` step, the reason why the row is or is not
+    /// returned.
     pub value: Option<String>,
     /// Whether the row passed this step. `None` if a condition is unknown.
     pub passed: Option<bool>,

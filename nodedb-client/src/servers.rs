@@ -51,8 +51,8 @@ impl Servers {
         self.schema.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns a copy with the same servers and user for the database `name`. With `None`, the copy keeps the database and
-    /// the expected schema.
+    /// Returns a copy with the same servers and user that connects to the database `name`. If `name` is `None`, the copy
+    /// keeps the current database and its expected schema.
     pub(crate) fn in_database(&self, name: Option<&str>) -> Servers {
         let mut targets = self.targets.clone();
         for target in targets.iter_mut().filter(|_| name.is_some()) {

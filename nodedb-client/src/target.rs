@@ -32,7 +32,8 @@ pub type Dialer = Arc<dyn Fn() -> Result<DuplexStream> + Send + Sync>;
 #[derive(Clone)]
 pub(crate) struct Target {
     pub(crate) address: Address,
-    /// See [`Client::connect_exclusive`](crate::Client::connect_exclusive).
+    /// Whether the session accepts `BEGIN`, `COMMIT` and `ROLLBACK` as statements. See
+    /// [`Client::connect_exclusive`](crate::Client::connect_exclusive).
     pub(crate) is_exclusive: bool,
     /// The function that connects to a node of this process. If it is set, the host and the port are not used.
     pub(crate) dialer: Option<Dialer>,

@@ -195,8 +195,8 @@ async fn until_answered<F: Future<Output = io::Result<Response>>>(
     }
 }
 
-/// Makes an empty data directory a new node of the cluster that has a node at `address`. The others reach the new node
-/// at `own_address`. Its data arrives once it runs.
+/// Joins an empty data directory to a cluster as a new node. `address` is an existing member, and `own_address` is where
+/// the others will reach the new node. The node receives its data after it is started.
 pub fn join(data_dir: &Path, address: &str, token: &str, own_address: &str) -> Result<()> {
     let token = Token::parse(token).ok_or_else(|| {
         Failure::new(SqlState::InvalidParameterValue, "the join token is invalid")

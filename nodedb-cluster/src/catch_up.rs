@@ -28,7 +28,7 @@ struct Hold {
     was_logged: bool,
 }
 
-/// A leader's holds on its Raft log, by node. A hold keeps the entries that a node needs to catch up after a snapshot.
+/// The Raft log entries that a leader retains for each node that is catching up from a snapshot.
 #[derive(Default)]
 pub struct Holds(Mutex<BTreeMap<NodeId, Hold>>);
 
@@ -56,8 +56,8 @@ impl Drop for Sending<'_> {
 }
 
 impl Holds {
-    /// Starts to retain the entries after a snapshot's position for a node. If the node was abandoned, it stays abandoned
-    /// until the result is dropped.
+    /// Starts to retain the Raft log entries after index `after`, while a snapshot is sent to `node`. If the leader has
+    /// given up on the node for lack of disk space, that stays in force until the returned guard is dropped.
     pub fn begin(&self, node: NodeId, after: u64) -> Sending<'_> {
         let mut all = lock(&self.0);
         let earlier = all.remove(&node);
@@ -77,14 +77,14 @@ impl Holds {
         }
     }
 
-    /// Whether the disk had no room for the entries that a node needs.
+    /// Whether the leader has stopped retaining Raft log entries for this node, because the disk had no room for them.
     pub fn is_abandoned(&self, node: NodeId) -> bool {
         let all = lock(&self.0);
         all.get(&node).is_some_and(|hold| hold.is_abandoned)
     }
 
-    /// Advances the holds of the nodes that have received their snapshots. `matched` returns the last entry that a node
-    /// has, or `None` if the node no longer needs a hold.
+    /// Releases the retained log entries that nodes have received since their snapshots. `matched` returns the last entry
+    /// that a node has, or `None` if nothing needs to be retained for it any more.
     pub fn advance(&self, matched: impl Fn(NodeId) -> Option<u64>) {
         lock(&self.0).retain(|node, hold| {
             if hold.senders > 0 {
@@ -100,8 +100,11 @@ impl Holds {
         });
     }
 
-    /// Returns the last entry up to `unneeded` that no hold retains. If a hold is in the way, `forced` is called. It
-    /// returns the last entry that must be removed for lack of space.
+    /// Returns the index up to which the Raft log may be purged: `unneeded`, or less if a node that is catching up still
+    /// needs those entries.
+    ///
+    /// `forced` returns the last entry that must be removed for lack of disk space. The leader gives up on a node that
+    /// needs that entry.
     pub fn limit(&self, unneeded: u64, forced: impl Fn() -> u64) -> u64 {
         let mut limit = unneeded;
         for (node, hold) in lock(&self.0).iter_mut() {

@@ -14,7 +14,8 @@ use crate::wire::{self, Purpose, Request, Response, TableDigest, within};
 /// A node answers after this time that it is not done, and is asked again.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// This node's digests at an entry, or [`Response::Retry`].
+/// Returns this node's table digests for the `CHECK CLUSTER` entry at `index`, or [`Response::Retry`] if they are not ready
+/// yet.
 pub async fn digests(shared: &Shared, index: u64) -> Response {
     let mut checked = shared.progress.checked.subscribe();
     // reason: the asking node must notice when this one is gone.
@@ -55,7 +56,8 @@ async fn fetch(shared: &Shared, node: NodeId, index: u64) -> io::Result<Vec<Tabl
     Err(io::Error::other("the leader has changed"))
 }
 
-/// Compares all nodes at the check with this index.
+/// Compares the table digests of all other nodes with this node's, for the `CHECK CLUSTER` entry at `index`. Returns the
+/// differences.
 pub async fn compare(shared: &Shared, index: u64) -> io::Result<Vec<Difference>> {
     let own = fetch(shared, shared.id(), index).await?;
     let mut differences = Vec::new();

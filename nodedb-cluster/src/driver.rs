@@ -34,7 +34,8 @@ const HANDOVER_PAUSE: Duration = Duration::from_secs(3);
 /// A command from the server to the Raft driver.
 pub enum Order {
     BeginTenure,
-    /// Ends the tenure and then signals the sender. The given node, or else the most suitable one, is asked to lead.
+    /// Ends this node's tenure as leader, and then signals the sender. The given node is asked to take over, or the most
+    /// suitable one if none is given.
     HandOver(Option<NodeId>, oneshot::Sender<()>),
     Check,
 }

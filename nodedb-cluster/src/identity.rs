@@ -61,7 +61,8 @@ fn hash(bytes: &[u8]) -> [u8; 20] {
     hash.as_ref()[..20].try_into().expect("it has 32 bytes")
 }
 
-/// Returns the server name in a node's certificate. Every certificate also has the name of node 0.
+/// Returns the TLS server name in a node's certificate. Every certificate also carries the name for node 0, which therefore
+/// matches any member.
 pub fn server_name(cluster: u64, node: NodeId) -> ServerName<'static> {
     let name = format!("node-{node}.cluster-{cluster:016x}.invalid");
     ServerName::try_from(name).expect("it is a host name")

@@ -57,7 +57,7 @@ impl Backlog {
         }
     }
 
-    /// The lag of cores that have applied the entries up to `applied`.
+    /// Returns the replication lag of this node's cores, given that they have applied the Raft entries up to `applied`.
     pub fn lag(&mut self, applied: u64, now: Instant) -> Duration {
         let passed = self.marks.partition_point(|m| m.last_index <= applied);
         self.marks.drain(..passed);

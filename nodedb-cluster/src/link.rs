@@ -32,15 +32,15 @@ const CEILING_MARGIN: u64 = 1 << 23;
 /// The payload of an entry in the Raft log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
-    /// A tenure begins. Its id is random.
+    /// Begins a leader's tenure. `tenure` is its random id.
     Begin { tenure: u64, ceiling: u64 },
     Step {
         tenure: u64,
-        /// The step's sequence number within the tenure, from 1.
+        /// The entry's sequence number within the leader's tenure, from 1.
         number: u64,
         /// The ceiling of the leader's commit clock. See [`Clock::set_ceiling`].
         ceiling: u64,
-        /// The closed timestamp. Earlier entries contain all commits up to it, with their outcomes.
+        /// The closed timestamp. All commits up to this timestamp, and their outcomes, are in earlier Raft entries.
         closed: u64,
         body: Body,
     },
@@ -60,7 +60,8 @@ impl fmt::Display for Command {
     }
 }
 
-/// The current tenure and its last accepted step, which determine the entry that is expected next.
+/// The id of the current leader's tenure and the sequence number of its last accepted entry. They determine which Raft
+/// entry is expected next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sequence {
     tenure: u64,
@@ -142,8 +143,8 @@ pub fn closed_timestamp(clock: &Clock, low: &[Arc<LowMark>]) -> CommitTs {
 }
 
 impl Link {
-    /// Creates a link for cores whose WALs hold all entries up to `index`. `sequence` is the step that the log expects
-    /// after that entry.
+    /// Creates a link between the Raft log and cores whose WALs hold all entries up to `index`. `sequence` is the leader's
+    /// tenure and sequence number as of that entry.
     pub fn new(ends: RaftEnds, clock: Arc<Clock>, index: u64, sequence: Sequence) -> Link {
         Link {
             delivered: vec![0; ends.deliveries.len()],
@@ -181,7 +182,8 @@ impl Link {
         self.applied
     }
 
-    /// The index of the entry after which feeding must resume after a restart.
+    /// Returns the index of the last Raft entry that the cores would not need again after a restart. Delivery resumes after
+    /// it.
     pub fn resumable(&self) -> u64 {
         self.resumable
     }
@@ -191,7 +193,7 @@ impl Link {
         self.closed
     }
 
-    /// Whether a tenure was proposed.
+    /// Whether this link has proposed the Raft entry that begins its tenure as leader.
     pub fn has_tenure(&self) -> bool {
         self.tenure.is_some()
     }
@@ -201,7 +203,7 @@ impl Link {
         self.tenure.as_ref().is_some_and(|tenure| tenure.has_begun)
     }
 
-    /// Whether a new proposal of a core would become an entry at once.
+    /// Whether this node leads and has no Raft entry in flight. A core's next proposal would then become an entry at once.
     pub fn is_idle(&self) -> bool {
         self.is_leading() && self.tenure.iter().all(|t| t.in_flight.is_empty())
     }
@@ -327,7 +329,7 @@ impl Link {
         }
     }
 
-    /// Notes what the cores have applied.
+    /// Reads the cores' progress, and updates the index of the last Raft entry that all of them have applied.
     pub fn advance(&mut self) {
         let (mut applied, mut resumable) = (self.fed, self.fed);
         for (core, &delivered) in self.ends.replica.cores.iter().zip(&self.delivered) {
@@ -346,7 +348,8 @@ impl Link {
         }
     }
 
-    /// Starts this link's only tenure and returns its first entry. `id` is random, and `wall_ms` is the time since 1970.
+    /// Starts a tenure as leader, and returns its first Raft entry. A link has only one tenure. `id` is random, and
+    /// `wall_ms` is the time in milliseconds since 1970.
     pub fn begin(&mut self, id: u64, wall_ms: u64) -> Command {
         assert!(self.tenure.is_none(), "cores lead once");
         self.tenure = Some(Tenure {
@@ -375,8 +378,8 @@ impl Link {
         self.tenure.iter_mut().for_each(|t| t.wants_check = true);
     }
 
-    /// Collects the messages that the cores have sent, up to the size of one entry. Returns the digests of a check if they
-    /// are now complete.
+    /// Collects the messages that the cores have sent, until they fill one Raft entry. Returns the digests of a `CHECK
+    /// CLUSTER` once all cores have sent theirs.
     pub fn gather(&mut self) -> Option<Checked> {
         let mut complete = None;
         let mut has_taken = true;

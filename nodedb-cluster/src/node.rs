@@ -207,7 +207,8 @@ impl Cluster {
         lock(&self.handle.shared.resumable).log_id.is_some()
     }
 
-    /// Connects cores that have replayed their WALs. They follow until [`Cluster::begin_tenure`].
+    /// Connects the cores to Raft after they have replayed their WALs. They act as a follower until
+    /// [`Cluster::begin_tenure`] is called.
     pub fn attach(&mut self, ends: RaftEnds, clock: Arc<Clock>) {
         assert!(self.driver.is_none(), "the last cores were detached");
         let shared = self.handle.shared.clone();
@@ -237,7 +238,8 @@ impl Cluster {
         let _ = orders.map(|orders| orders.blocking_send(order));
     }
 
-    /// Proposes the first entry of a tenure. Either all cores are promoted then, or the tenure is over.
+    /// Proposes the Raft entry that begins this node's tenure as leader. As a result, either all cores start to accept
+    /// writes, or the tenure ends.
     pub fn begin_tenure(&self) {
         self.order(Order::BeginTenure);
     }
@@ -422,7 +424,7 @@ impl Handle {
     }
 }
 
-/// The members as users see them.
+/// Converts the cluster's members to the form that is shown to users.
 pub fn describe(members: Vec<Member>) -> Vec<NodeInfo> {
     let node = |member: Member| {
         let status = member.status.as_ref();

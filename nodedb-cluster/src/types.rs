@@ -24,7 +24,7 @@ pub type LogId = LogIdOf<Types>;
 pub type Members = StoredMembershipOf<Types>;
 pub type Vote = VoteOf<Types>;
 
-/// The replicated state after a Raft log entry, apart from the rows.
+/// A position in the Raft log, with the cluster's metadata as of that entry, such as its members.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Position {
     /// The id of the log entry. `None` on a node that has joined and has no data yet.
@@ -36,7 +36,7 @@ pub struct Position {
 }
 
 impl Position {
-    /// The entry's index, or 0.
+    /// Returns the index of the Raft log entry, or 0 if there is none.
     pub fn index(&self) -> u64 {
         self.log_id.map_or(0, |id| id.index)
     }

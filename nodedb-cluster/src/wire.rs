@@ -97,9 +97,10 @@ pub enum Request {
     /// The leader has no room for the log that the receiver needs after its snapshot.
     Abandon,
     Status,
-    /// Asks the leader for a timestamp that covers all acknowledged commits, and for the entry that closes it.
+    /// Asks the leader for a timestamp at or above all acknowledged commits. The reply also has the Raft index that a
+    /// follower must apply before it can read at that timestamp.
     ReadPoint,
-    /// Asks for the digests at this entry.
+    /// Asks for the table digests that the `CHECK CLUSTER` entry with this index has produced.
     Digests(u64),
     Nodes,
     Remove(NodeId),

@@ -63,7 +63,7 @@ impl JobContext {
     }
 }
 
-/// Runs a job in each database, with a state of its own for each.
+/// Runs a background job once for each database. Every database has its own instance of the job.
 pub struct InEachDatabase<J> {
     new: Box<dyn Fn() -> J + Send>,
     jobs: HashMap<DatabaseId, J>,
@@ -94,7 +94,7 @@ impl<J: BackgroundJob> BackgroundJob for InEachDatabase<J> {
     }
 }
 
-/// A job that does not run in a restored copy before `RESUME JOBS` (`node::restored`).
+/// Wraps a background job so that it stays paused on a node restored from a backup, until `RESUME JOBS` (`node::restored`).
 pub struct HeldAfterRestore(Box<dyn BackgroundJob>);
 
 impl HeldAfterRestore {

@@ -77,8 +77,8 @@ impl KeyOperation for Collect {
     }
 }
 
-/// Lets the expiry job handle a protocol that stores a key's items in separate tables, apart from the key's own row, as
-/// RESP does.
+/// Lets the expiry job delete the keys of a protocol such as RESP, which stores a key's items in other tables than the
+/// key's own row.
 pub trait KeyTables: Sync {
     /// Returns all tables that store data for the keys in `collection`. `None` if `collection` is not a key table of this
     /// protocol.

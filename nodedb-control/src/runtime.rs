@@ -17,13 +17,13 @@ pub trait Runtime {
     /// Charges the time of the calling task, and of the tasks that it spawns from now on, to this claimant (B2).
     fn work_for(&self, _claimant: Claimant) {}
 
-    /// Ready once the monotone clock (`TimeSource::monotonic_ns`) has reached `ns`.
+    /// Returns a future that completes when the monotonic clock (`TimeSource::monotonic_ns`) reaches `ns`.
     fn sleep_until(&self, ns: u64) -> LocalBoxFuture<'static, ()>;
 
     /// Returns the current time of the monotonic clock, in nanoseconds.
     fn now_ns(&self) -> u64;
 
-    /// Ready after the other tasks of this thread have had a chance to run.
+    /// Returns a future that completes after the other tasks of this thread have had a chance to run.
     fn yield_now(&self) -> LocalBoxFuture<'static, ()> {
         self.sleep_until(self.now_ns() + 1)
     }

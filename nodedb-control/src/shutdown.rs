@@ -63,8 +63,8 @@ impl Shutdown {
         let _ = self.stage.subscribe().wait_for(|now| *now >= stage).await;
     }
 
-    /// Awaits a connection's work. Returns `None` if a shutdown interrupts it, which happens as soon as `is_idle` returns
-    /// true or the grace period is over.
+    /// Awaits a connection's `work`, or returns `None` if a shutdown interrupts it. A shutdown interrupts the work as soon
+    /// as `is_idle` returns true or the grace period is over.
     pub async fn unless_begun<T>(
         &self,
         work: impl Future<Output = T>,

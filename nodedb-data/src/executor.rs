@@ -180,8 +180,8 @@ impl Executor {
         self.slots.len() - self.free.len() + self.spawned.borrow().len()
     }
 
-    /// Whether the core may accept another request. Half of the slots stay free, because each request may start a second
-    /// task for a read.
+    /// Whether the core may accept another request. Half of the task slots are kept free, because each request may start a
+    /// second task for a read.
     pub fn has_room(&self) -> bool {
         self.tasks() < TASKS_MAX / 2
     }
@@ -353,7 +353,7 @@ pub fn next_turn() -> impl Future<Output = ()> {
     })
 }
 
-/// Something that several tasks wait for: each [`Signal::notify`] wakes all of them.
+/// A notification that several tasks can wait for. Each [`Signal::notify`] wakes all of them.
 #[derive(Default, Debug)]
 pub struct Signal {
     generation: Cell<u64>,

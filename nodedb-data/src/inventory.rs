@@ -79,7 +79,8 @@ pub async fn complete(io: &IoHandle, data_dir: &Path, files: &[PathBuf]) -> Resu
     Ok(())
 }
 
-/// Removes the entries of files of one data directory. The caller may then remove the files.
+/// Removes these files from the inventory, so that the caller may then delete them. They must all belong to one data
+/// directory.
 pub async fn forget(io: &IoHandle, files: &[PathBuf]) -> Result<(), IoError> {
     let mut changed = None;
     for (inventory, entry) in files.iter().filter_map(|file| entry_of(file)) {

@@ -41,9 +41,9 @@ const PAUSE_NS_MAX: u64 = 16 * POLL_NS;
 /// The purpose for which an out-of-line value is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// The value is sent to the requester, which may keep it until it receives the next value.
+    /// The value is sent to the requester, which may hold it in memory until the next value arrives.
     Send,
-    /// The value is the input of an expression, which makes copies of it. It is released afterwards.
+    /// The value is the input of an expression, which may copy it. The value is released after the evaluation.
     Compute,
 }
 
@@ -183,8 +183,8 @@ impl Task<'_> {
         }
     }
 
-    /// Evaluates an expression over one large row on another thread. If memory is short, it is tried again when other
-    /// cores have released values of the statement.
+    /// Evaluates an expression over one large row, on another thread. If the evaluation runs out of memory, it is retried
+    /// after other cores have released some of the statement's memory.
     pub async fn evaluate_large(
         self,
         expression: &Arc<dyn BatchExpression>,
@@ -256,7 +256,8 @@ impl Task<'_> {
         Ok(large)
     }
 
-    /// Builds an ordinary row from the given columns of a stub, in that order, with their out-of-line values read in.
+    /// Builds an ordinary row from the given columns of a stub (a row whose long values are stored out of line), in the
+    /// given order. It reads the out-of-line values of these columns.
     pub async fn project(
         self,
         rows: &dyn Rows,
@@ -270,15 +271,16 @@ impl Task<'_> {
             .await
     }
 
-    /// Returns the complete row. If `row` is a stub, its out-of-line values are read in.
+    /// Returns a row with all its values. If `row` is a stub (its long values are stored out of line), those values are
+    /// read in.
     pub async fn whole(self, rows: &dyn Rows, row: &[u8]) -> Result<LargeBytes> {
         let view = RowView::new(row)?;
         self.project(rows, &view, &Vec::from_iter(0..view.columns()))
             .await
     }
 
-    /// Fills in the out-of-line values of a batch of one row, which has NULL in their place. `inputs` says which of the
-    /// batch's columns are from the row.
+    /// Reads the out-of-line values of the row `stub` into a one-row batch, where they replace NULL placeholders. `inputs`
+    /// says which of the batch's columns come from the row.
     pub async fn complete(
         self,
         rows: &dyn Rows,
@@ -315,8 +317,8 @@ impl Task<'_> {
             .map_err(|error| Failure::internal(format!("a large row: {error}")))
     }
 
-    /// Builds a one-row batch with the `inputs` of a stub, including their out-of-line values. `named` has the name and
-    /// type of each input.
+    /// Builds a one-row batch from the `inputs` of a stub (a row whose long values are stored out of line), and reads those
+    /// values in. `named` has the name and type of each input.
     pub async fn batch_of(
         self,
         rows: &dyn Rows,

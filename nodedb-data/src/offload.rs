@@ -102,8 +102,8 @@ impl Task<'_> {
 /// A row rewrite that waits to be offloaded, with the current row and the proposed row.
 pub type Pending = (Arc<dyn RowRewrite>, Arc<[u8]>, Option<Box<[u8]>>);
 
-/// Computes the rewrite of one row, and lets slow rewrites be offloaded. The row need not stay locked meanwhile: the writer
-/// reads it again afterwards, and uses the result only if the row is unchanged.
+/// Computes the new version of a row for a write, and lets a slow computation move to another thread. The row need not stay
+/// locked meanwhile. The writer reads the row again afterwards, and uses the result only if the row is unchanged.
 #[derive(Default)]
 pub struct Rewriter {
     pending: Option<Pending>,
@@ -155,18 +155,19 @@ impl Rewriter {
         self.pending.take()
     }
 
-    /// Stores the result of an offloaded rewrite of the row `current`. A large result is a stub.
+    /// Stores the result that another thread computed for the rewrite of the row `current`. If the new row is large, the
+    /// result is a stub (a row whose long values are stored out of line).
     pub fn resolve(&mut self, current: Arc<[u8]>, result: Result<Rewrite>) {
         self.known = Some((current, result));
     }
 }
 
-/// Whether a row is stored inline: it is within the size limit and is not a stub.
+/// Whether a row is stored inline: it is within the size limit and has no out-of-line values.
 pub fn is_inline(row: &[u8]) -> bool {
     row.len() <= ROW_BYTES_MAX && !is_stub(row)
 }
 
-/// Whether a pass over the array is too long for a turn.
+/// Whether the array is too large to process within one turn.
 pub fn is_large(array: &ArrayRef) -> bool {
     array.get_buffer_memory_size() > ROW_BYTES_MAX
 }
@@ -180,7 +181,7 @@ pub trait Host {
     /// The monotonic clock in nanoseconds, as in `TimeSource::monotonic_ns`.
     fn monotonic_ns(&self) -> u64;
 
-    /// CPU time of this thread, nanoseconds.
+    /// The CPU time of this thread, in nanoseconds.
     fn cpu_ns(&self) -> u64;
 
     /// Threads for computations that are too long for a turn; there are none in a simulation.

@@ -13,10 +13,10 @@ use std::task::{Context, Poll, Waker};
 /// The work units that one turn may spend: 50 microseconds at 100 ns per unit. The fixed overhead of a turn is about a
 /// thirtieth of that.
 pub const UNITS_PER_TURN: u32 = 500;
-/// The work units between two checks for new arrivals that should end the turn early.
+/// The number of work units between two checks for newly arrived requests, which end the turn early.
 pub const LOOK_UNITS: u32 = 100;
-/// The most work units by which the last indivisible step of a turn may exceed the budget. It keeps every turn below a
-/// millisecond.
+/// The maximum number of work units by which a turn's last indivisible step may exceed the budget. This limit keeps every
+/// turn below a millisecond.
 pub const OVERDRAFT_MAX: u32 = 8_500;
 
 /// The cost of finding one row and accessing its values, in work units.
@@ -34,8 +34,8 @@ pub const EXPRESSION_CALL: u32 = 20;
 /// The cost in work units of evaluating an expression for one row. It includes copying the row into the batch if the row is
 /// read on its own.
 pub const EXPRESSION_ROW: u32 = 6;
-/// The number of rows of a batch that one work unit covers, when evaluating an ordinary expression or adding rows to their
-/// groups.
+/// The number of rows that one work unit pays for when a batch is processed, by evaluating an ordinary expression or by
+/// adding its rows to groups.
 pub const ROWS_PER_UNIT: u32 = 2;
 
 /// Tells whether something has arrived that should not wait for the end of the turn.
@@ -72,7 +72,8 @@ impl Budget {
         }
     }
 
-    /// Creates a budget whose turns may end early when `arrivals` returns true. See [`Budget::look_for_arrivals`].
+    /// Creates a budget whose turns may end early when a request arrives. `arrivals` returns true if one has arrived. See
+    /// [`Budget::look_for_arrivals`].
     pub fn cut_short_by(units: u32, arrivals: impl Fn() -> bool + 'static) -> Budget {
         Budget {
             arrivals: Some(Box::new(arrivals)),
@@ -80,7 +81,8 @@ impl Budget {
         }
     }
 
-    /// Begins a turn with `units` to spend. Arrivals cannot end the turn until [`Budget::look_for_arrivals`] is called.
+    /// Begins a turn with `units` to spend. Newly arrived requests cannot end this turn early until
+    /// [`Budget::look_for_arrivals`] is called.
     pub fn refill(&self, units: u32) {
         self.left.set(units);
         self.overdrawn.set(0);
@@ -95,8 +97,8 @@ impl Budget {
         self.left.set(self.left.get() + units - covered);
     }
 
-    /// Lets new arrivals end the current turn early, but only after [`LOOK_UNITS`] more units are spent. So tasks make
-    /// progress in every turn, whatever arrives.
+    /// Allows newly arrived requests to end the current turn early. This takes effect only after [`LOOK_UNITS`] more units
+    /// are spent, so that tasks make progress in every turn.
     pub fn look_for_arrivals(&self) {
         self.look_at.set(self.left.get().saturating_sub(LOOK_UNITS));
     }
@@ -146,7 +148,7 @@ impl Budget {
         self.left.get() == 0
     }
 
-    /// Waits for a turn that has budget left. The task stays ready meanwhile.
+    /// Waits until the core's current turn has budget left. The task stays runnable while it waits.
     pub async fn turn(&self) {
         poll_fn(|cx| self.poll_turn(cx)).await;
     }

@@ -70,8 +70,8 @@ pub trait Rows {
         None
     }
 
-    /// Returns the index, if this shard has it. A reader may keep using it after it is dropped, because rows that change
-    /// later are in [`Rows::changed_since`].
+    /// Returns the index, if this shard has it. A reader may keep using the index even after `DROP INDEX`, because
+    /// [`Rows::changed_since`] reports the rows that change later.
     fn index(&self, index: IndexId) -> Option<SharedIndex>;
 
     /// The number of live rows in the latest applied state.
@@ -83,9 +83,11 @@ pub trait Rows {
     /// Returns the first block at or above `from` that has live rows.
     fn next_alive_block(&self, from: u16) -> Option<u16>;
 
-    /// Returns the rows of a block that were written or deleted after `snapshot` (the set U). A row joins this set before
-    /// its versions or index entries change. Fails with 72000 if these changes are no longer all known, as do
-    /// [`Rows::next_changed_block`] and [`Rows::changed_after`].
+    /// Returns the rows of a block that were written or deleted after `snapshot` (called the set U). A row joins this set
+    /// before its versions or index entries change.
+    ///
+    /// Fails with 72000 if the snapshot is so old that some of these changes have been forgotten.
+    /// [`Rows::next_changed_block`] and [`Rows::changed_after`] fail in the same way.
     fn changed_since(&self, snapshot: CommitTs, block: u16) -> Result<BlockSet>;
 
     /// The first block at or above `from` in which [`Rows::changed_since`] is not empty.

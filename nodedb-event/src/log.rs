@@ -51,7 +51,8 @@ impl LogClient {
         (LogClient { jobs }, LogServer::new(queue, open))
     }
 
-    /// Reads one page of events from the WAL. The permit is returned with the page, to be kept while the page is held.
+    /// Reads one page of events from the WAL. The permit is handed back with the page, and the caller must keep it as long
+    /// as it holds the page.
     pub async fn page(&self, query: LogQuery, permit: LogPermit) -> Result<(LogPage, LogPermit)> {
         let (answer, answered) = oneshot::channel();
         self.jobs

@@ -41,7 +41,7 @@ const FEED_DRAIN: Duration = Duration::from_millis(2);
 /// A consumer that has asked within this time is applying a batch, and will ask again.
 const FEED_RECENT_MS: u64 = 2000;
 
-/// The plane without its thread, so that tests and the simulation can step it.
+/// The event plane without a thread of its own, so that tests and the simulation can run it step by step.
 pub struct Plane {
     shared: Rc<Shared>,
     requests: mpsc::Receiver<Request>,
@@ -62,7 +62,7 @@ pub struct Opened {
     slot: Permit,
 }
 
-/// The handle by which streams are read. Clones share the plane.
+/// The handle through which change streams are read from the event plane. Clones share the same plane.
 #[derive(Clone)]
 pub struct Streams {
     opened: mpsc::Sender<Request>,
@@ -197,7 +197,7 @@ async fn serve(shared: Rc<Shared>, request: Request) {
     drop(slot);
 }
 
-/// The running plane.
+/// The event plane, running on its own thread.
 pub struct EventPlane {
     streams: Streams,
     router: Router,
@@ -257,7 +257,7 @@ impl EventPlane {
         SchedulerHandle::spawn(&self.runtime, scheduler)
     }
 
-    /// Ends every read and joins the threads.
+    /// Stops the event plane: ends all stream reads and joins the threads.
     pub fn stop(self) {
         // Without a receiver the plane has ended already.
         let _ = self.stop.send(true);

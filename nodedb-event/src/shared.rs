@@ -19,12 +19,12 @@ pub struct Demand {
 }
 
 impl Demand {
-    /// Whether a live query has registered a watch.
+    /// Whether any live query is subscribed to changes.
     pub fn exists(&self) -> bool {
         self.exists.get()
     }
 
-    /// Completes when the first watch is registered.
+    /// Waits until the first live query subscribes to changes.
     pub async fn begun(&self) {
         self.begun.notified().await;
     }
@@ -42,7 +42,7 @@ pub struct Shared {
     /// Notified when more commits have become final.
     pub news: Notify,
     pub log: LogClient,
-    /// Permits to hold a page of the log.
+    /// The permits that readers need in order to hold a page of the WAL in memory.
     pub(crate) permits: Arc<Semaphore>,
     /// The number of readers that are waiting for a permit to read the WAL.
     pub(crate) waiting: Cell<usize>,
@@ -77,7 +77,8 @@ impl Shared {
         permit.expect("nobody closes the permits")
     }
 
-    /// Completes when other readers have waited so long for a WAL permit that a stalled reader must return its permit.
+    /// Completes when other readers have waited too long for a permit to read the WAL. A stalled reader must then give up
+    /// its permit.
     pub async fn wanted(&self) {
         loop {
             // Taken before the look, so that one who comes in between is not missed.

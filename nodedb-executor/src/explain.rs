@@ -54,7 +54,7 @@ impl Explained {
         );
     }
 
-    /// Appends the plan of the statement's main part, which follows the parts that run before it.
+    /// Appends the plan of the statement's main part, after the plans of any parts that run earlier.
     pub fn add(&mut self, rest: Explained) {
         self.lines.extend(rest.lines);
         self.nodes.extend(rest.nodes);
@@ -70,7 +70,7 @@ impl Explained {
         self.nodes.push((depth, members.into_iter().collect()));
     }
 
-    /// The text of `FORMAT JSON`.
+    /// Returns the output of `EXPLAIN (FORMAT JSON)` as text.
     pub fn json(self, analyzed: Option<&Analyzed>) -> String {
         format!("{:#}", json::document(self.nodes, analyzed))
     }

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nodedb_bridge::share::{Claimant, allowance};
 
-/// Tracks how many bytes of a shared resource each claimant holds.
+/// Tracks how many bytes of a shared resource each claimant (such as a role) holds.
 #[derive(Debug, Default)]
 pub struct ByteLedger(Mutex<BTreeMap<Claimant, usize>>);
 
@@ -14,8 +14,8 @@ impl ByteLedger {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Charges `bytes` to a claimant and returns the previous total of all claimants. Returns `None` if the claimant would
-    /// exceed its share of the capacity. `capacity` computes the capacity from the previous total.
+    /// Charges `bytes` to a claimant, and returns the total that all claimants held before. Returns `None` if the claimant
+    /// would exceed its fair share. `capacity` is given that total and returns the capacity of the resource.
     pub fn take(
         &self,
         claimant: Claimant,
@@ -36,7 +36,7 @@ impl ByteLedger {
         all.extend((own > 0).then_some((claimant, own)));
     }
 
-    /// The bytes of all claimants.
+    /// The number of bytes that all claimants hold together.
     pub fn total(&self) -> usize {
         self.lock().values().sum()
     }

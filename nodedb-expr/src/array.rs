@@ -10,12 +10,12 @@ use nodedb_sql::statement::array::{BOUNDS, TILE_EXTENTS};
 use nodedb_types::failure::Object;
 use nodedb_types::{Collection, DataType, Engine, Failure, Index, Result, SqlState, Value};
 
-/// The option that says whether cells that were never written count as cells with default values.
+/// The name of the array table option that decides whether unwritten cells count as cells with default values.
 pub const DENSE: &str = "dense";
-/// The option that names the tile index of a new array. Dumps use it, and it is not stored.
+/// The option of a new array table that gives the name of its tile index. It is used by dumps and is not stored.
 pub const TILE_INDEX: &str = "tile_index";
-/// The option that lists the key columns of a new array by their numbers, counted from 1. Dumps use it, because `pg_dump`
-/// creates a table without its key. It is not stored.
+/// The option of a new array table that lists its key columns by number, counted from 1. Dumps need it, because `pg_dump`
+/// creates a table without its key. The option is not stored.
 pub const DIMENSIONS: &str = "dimensions";
 
 /// The function that computes the number of a tile.
@@ -50,7 +50,7 @@ impl Dimension {
         self.tile_of(self.high).saturating_add(1)
     }
 
-    /// The first and the last coordinate of the tile at a position.
+    /// Returns the first and the last coordinate that tile number `tile` covers along this dimension.
     pub fn coordinates_of(&self, tile: u64) -> (i64, i64) {
         let first = self
             .low
@@ -97,7 +97,7 @@ pub fn is_array(table: &Collection) -> bool {
     table.engine == Engine::Columnar && option(table, BOUNDS).is_some()
 }
 
-/// The name of a table's engine, as `WITH (engine = …)` has it.
+/// Returns the name of a table's storage engine, as written in `WITH (engine = …)`.
 pub fn engine_name(table: &Collection) -> &'static str {
     match is_array(table) {
         true => nodedb_sql::statement::array::ENGINE,
@@ -119,7 +119,7 @@ fn tile_column(table: &Collection) -> Option<usize> {
     columns.position(|column| column.is_hidden && column.is_generated)
 }
 
-/// Whether an index maps the tiles of an array to their cells.
+/// Whether `index` is the tile index of an array table, which maps each tile to its cells.
 pub fn is_tile_index(table: &Collection, index: &Index) -> bool {
     is_array(table) && index.method == "btree" && index.columns == tile_column(table).as_slice()
 }

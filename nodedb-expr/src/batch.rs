@@ -36,7 +36,7 @@ pub fn rows_only(rows: usize) -> Result<RecordBatch> {
         .map_err(|e| Failure::internal(format!("an empty batch: {e}")))
 }
 
-/// The schema of named, typed columns, all nullable.
+/// Builds the Arrow schema for result columns. All its fields are nullable.
 pub fn result_schema(columns: &[crate::catalog::ResultColumn]) -> SchemaRef {
     let fields: Vec<_> = columns
         .iter()

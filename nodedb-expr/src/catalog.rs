@@ -38,10 +38,10 @@ pub trait Catalog: Send + Sync {
     /// Returns all schemas that were created. The list does not include `public`.
     fn namespaces(&self) -> Vec<Arc<Namespace>>;
 
-    /// Every role, by name.
+    /// Returns all roles, ordered by name.
     fn roles(&self) -> Vec<Arc<Role>>;
 
-    /// Returns the privileges with which statements that are bound against this catalog read and write.
+    /// Returns the privileges that apply to the statements bound against this catalog.
     fn who(&self) -> Arc<Authority>;
 
     /// Returns the privileges of a role, including those inherited from the roles that it belongs to.
@@ -67,7 +67,7 @@ pub trait Catalog: Send + Sync {
     /// The indexes of a collection, in every state.
     fn indexes(&self, collection: CollectionId) -> Vec<Arc<Index>>;
 
-    /// Returns the indexes of a collection, which may be a table or the history of a table.
+    /// Returns the indexes of a collection. It works both for a table and for the history of a system-versioned table.
     fn indexes_of(&self, collection: &Collection) -> Vec<Arc<Index>> {
         let all = self.indexes(collection.table_id());
         match collection.history_columns() {
@@ -80,10 +80,10 @@ pub trait Catalog: Send + Sync {
         }
     }
 
-    /// Columns of a collection that foreign keys refer to.
+    /// Returns the positions of a collection's columns that foreign keys refer to.
     fn referred(&self, collection: CollectionId) -> BTreeSet<usize>;
 
-    /// Every user collection, by name.
+    /// Returns all user collections, ordered by name.
     fn collections(&self) -> Vec<Arc<Collection>>;
 
     /// Returns the cache for results that depend only on this catalog snapshot, if it has one.
@@ -104,7 +104,7 @@ pub trait Catalog: Send + Sync {
     /// A view by its name.
     fn view(&self, name: &RelationName) -> Option<Arc<View>>;
 
-    /// Every view, by name.
+    /// Returns all views, ordered by name.
     fn views(&self) -> Vec<Arc<View>>;
 
     /// Returns all views, followed by the defining query of each materialized view in the form of a view.
@@ -120,7 +120,7 @@ pub trait Catalog: Send + Sync {
         None
     }
 
-    /// Every property graph, by name.
+    /// Returns all property graphs, ordered by name.
     fn property_graphs(&self) -> Vec<Arc<PropertyGraph>> {
         Vec::new()
     }
@@ -130,7 +130,7 @@ pub trait Catalog: Send + Sync {
         Vec::new()
     }
 
-    /// Every function and procedure that a user has created, by name.
+    /// Returns all user-created functions and procedures, ordered by name.
     fn routines(&self) -> Vec<Arc<Routine>> {
         Vec::new()
     }
@@ -163,7 +163,7 @@ pub trait Catalog: Send + Sync {
         Vec::new()
     }
 
-    /// Every change stream, by name.
+    /// Returns all change streams, ordered by name.
     fn streams(&self) -> Vec<Arc<Stream>>;
 
     fn sequence(&self, name: &RelationName) -> Option<Arc<Sequence>> {
@@ -173,7 +173,7 @@ pub trait Catalog: Send + Sync {
             .find(|sequence| sequence.name == *name)
     }
 
-    /// Every sequence, by name.
+    /// Returns all sequences, ordered by name.
     fn sequences(&self) -> Vec<SequenceState>;
 
     /// The session's settings, as `SHOW ALL` lists them.
@@ -197,7 +197,8 @@ pub trait Catalog: Send + Sync {
         0
     }
 
-    /// Returns the rows of a view of the node's state, as the session with this process id sees them.
+    /// Returns the rows of a system view that shows the node's current state. The rows are those visible to the session
+    /// with this process id.
     fn state(&self, _view: StateView, _process_id: i32) -> Vec<Fields> {
         Vec::new()
     }
@@ -208,7 +209,7 @@ pub trait Catalog: Send + Sync {
     }
 }
 
-/// Columns of a row of `pg_catalog`, with their values.
+/// One row of a `pg_catalog` table, as pairs of a column name and a value.
 pub type Fields = Vec<(&'static str, nodedb_types::Value)>;
 
 /// An object that the node keeps counters for.
@@ -220,7 +221,7 @@ pub enum Counted<'a> {
     Index(&'a Collection, Option<nodedb_types::IndexId>),
 }
 
-/// A view whose rows are state of the running node.
+/// A system view that shows the current state of the running node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum StateView {
     Cursors,
@@ -237,8 +238,8 @@ pub trait Files: Send + Sync {
     /// different columns.
     fn table(&self, path: &str) -> Result<Arc<dyn VirtualTable>>;
 
-    /// Opens a file as a table for an import. Reading fails on a time with nanoseconds, which [`Files::table`] would
-    /// truncate.
+    /// Opens a file as a table for an import. Unlike [`Files::table`], it does not truncate times with nanoseconds: reading
+    /// such a time fails.
     fn exact_table(&self, path: &str) -> Result<Arc<dyn VirtualTable>>;
 
     /// Starts writing a file with these columns, in the format that the path's extension names. An existing file stays
@@ -332,8 +333,8 @@ pub struct AdvisoryLock {
 
 /// The advisory locks of a session, as one statement uses them. None of the calls waits.
 pub trait AdvisoryLocks: Send + Sync {
-    /// Tries to take an advisory lock, and returns false if another session holds a conflicting one. If `waits` is set, a
-    /// conflict fails the statement instead, and the statement is retried later.
+    /// Tries to take an advisory lock, and returns whether it succeeded. If another session holds a conflicting lock and
+    /// `waits` is set, it fails instead of returning false. The statement is then retried later.
     fn lock(&self, lock: AdvisoryLock, waits: bool) -> Result<bool>;
 
     /// Releases a session-level advisory lock. Returns false if the session does not hold it.
@@ -343,9 +344,10 @@ pub trait AdvisoryLocks: Send + Sync {
     fn unlock_all(&self);
 }
 
-/// The notifications of one statement.
+/// The interface through which one statement sends notifications (`NOTIFY`).
 pub trait Notifications: Send + Sync {
-    /// Queues a notification for the commit. 22023 for an invalid channel or payload, 54000 for too many.
+    /// Queues a notification to be sent at commit. Fails with 22023 for an invalid channel or payload, and with 54000 if
+    /// there are too many notifications.
     fn notify(&self, channel: &str, payload: &str) -> Result<()>;
 }
 
@@ -384,7 +386,8 @@ pub type Pieces = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
 pub trait VirtualTable: Send + Sync {
     fn columns(&self) -> Vec<ResultColumn>;
 
-    /// All rows, typed as `nodedb_types::arrow_map` maps [`VirtualTable::columns`].
+    /// Returns all rows as one batch. Its Arrow types are those that `nodedb_types::arrow_map` gives for
+    /// [`VirtualTable::columns`].
     fn rows(&self) -> Result<RecordBatch>;
 
     /// The table's OID in `pg_class`, if it has one.
@@ -408,7 +411,8 @@ pub trait VirtualTable: Send + Sync {
         None
     }
 
-    /// If this table stands for the rows that an earlier part of the statement returns, the position of that part.
+    /// If this table holds the rows returned by an earlier part of the statement, returns the position of that part.
+    /// Otherwise returns `None`.
     fn written_by(&self) -> Option<usize> {
         None
     }
@@ -491,7 +495,7 @@ pub fn is_ordering_class(name: &str) -> bool {
             .any(|known| known.catalog_name == of)
 }
 
-/// An option of `ADD PRIMARY KEY` that also makes the table system-versioned. It appears in the output of `pg_dump`, so
+/// The option of `ADD PRIMARY KEY` that turns on system versioning for the table. It appears in the output of `pg_dump`, so
 /// that views on the table's history can be restored.
 pub const VERSIONING_OPTION: &str = "system_versioning";
 

@@ -10,7 +10,7 @@ use nodedb_types::datatype::{Cast, RowType};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
-/// A type without length, precision, dimension or subtype.
+/// Returns the type without its modifiers: length, precision, dimension or subtype.
 pub fn plain(data_type: DataType) -> DataType {
     match data_type {
         DataType::Numeric(_) => DataType::Numeric(None),
@@ -85,7 +85,7 @@ pub fn casts_implicitly(from: DataType, to: DataType) -> bool {
         || Cast::find(from, to).is_some_and(|cast| cast.is_implicit)
 }
 
-/// Whether a cast of integers, numerics or texts keeps every value. It is cheap and cannot fail.
+/// Whether a cast between integer, numeric or text types preserves every value. Such a cast is cheap and cannot fail.
 pub(crate) fn is_lossless(from: DataType, to: DataType) -> bool {
     use DataType::{Char, Int2, Int4, Int8, Text};
     matches!(
@@ -102,7 +102,7 @@ pub fn category(data_type: DataType) -> &'static str {
     }
 }
 
-/// Whether an overload for this type wins over others of its category.
+/// Whether this is a preferred type of its category in PostgreSQL. Overload resolution favours such types.
 pub fn is_preferred(data_type: DataType) -> bool {
     !matches!(data_type, DataType::Array(_)) && data_type.definition().is_preferred
 }
@@ -239,7 +239,7 @@ pub fn casts_explicitly(from: DataType, to: DataType) -> bool {
     ) || (from == DataType::Jsonb && (is_number(to) || to == DataType::Bool))
 }
 
-/// Whether an assignment to a column of type `to` converts `from`.
+/// Whether a value of the type `from` is cast automatically when it is assigned to a column of the type `to`.
 pub fn casts_on_assignment(from: DataType, to: DataType) -> bool {
     let (from, to) = (plain(from), plain(to));
     if let (DataType::Array(from), DataType::Array(to)) = (from, to) {

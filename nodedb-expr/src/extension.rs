@@ -143,7 +143,7 @@ impl Package {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Extension {
     pub package: &'static Package,
-    /// The package's name, in the schema that qualifies its functions.
+    /// The extension's name, qualified with the schema that its functions belong to.
     pub name: RelationName,
     pub comment: Option<String>,
     pub access: Access,

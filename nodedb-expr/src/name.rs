@@ -77,7 +77,7 @@ pub fn qualified(name: &RelationName) -> String {
     format!("{}.{}", quoted(name.schema()), quoted(name))
 }
 
-/// Every name of every type, with the type's OID.
+/// Returns all names of the built-in types, aliases included, each with the type's OID.
 pub fn type_names() -> Vec<(i64, String)> {
     let spellings = |own: CatalogType| {
         [own.name(), own.catalog_name()].map(|name| (own.oid().into(), name.to_owned()))
@@ -103,7 +103,7 @@ pub fn type_names() -> Vec<(i64, String)> {
     names
 }
 
-/// The parts of a name.
+/// Returns the identifiers of a dotted name such as `schema.table`.
 pub fn name_parts(name: &ObjectName) -> Result<Vec<&Ident>> {
     name.0
         .iter()

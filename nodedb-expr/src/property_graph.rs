@@ -21,7 +21,7 @@ use sqlparser::ast;
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct PropertyGraph {
-    /// The graph's id, name and owner, the relations that it needs, and its query.
+    /// The property graph stored as a view, which holds its id, name, owner, dependencies and query.
     pub view: Arc<View>,
     /// The vertex tables, then the edge tables.
     pub elements: Vec<Element>,
@@ -32,13 +32,13 @@ pub struct PropertyGraph {
 pub struct Element {
     /// The alias of the element table. It is unique in the graph.
     pub alias: String,
-    /// The number of columns of its key. 0 for an edge table without a key.
+    /// The number of key columns of the element table. It is 0 for an edge table without a key.
     pub key_width: usize,
-    /// For an edge table, the positions of its source and destination among the elements.
+    /// For an edge table, the positions of its source and destination vertex tables in the graph's list of elements.
     pub ends: Option<[usize; 2]>,
     /// The labels of the element table. There is at least one.
     pub labels: Vec<Label>,
-    /// The properties of all its labels.
+    /// The property names of all labels of the element table.
     pub properties: Vec<String>,
 }
 
@@ -58,7 +58,7 @@ impl Element {
     }
 }
 
-/// The subquery of one element table.
+/// The subquery that defines one vertex table or edge table of a property graph.
 pub struct ElementQuery {
     pub table: ast::ObjectName,
     pub alias: Option<ast::TableAlias>,

@@ -2,8 +2,8 @@
 
 use nodedb_types::{Failure, Result, SqlState, Value, budget, limits};
 
-/// Checks the length of a value that is about to be built, and charges its memory. A kernel whose result can be much
-/// longer than its arguments calls this first.
+/// Checks the size of a value that is about to be built, and charges its memory. A function whose result can be much longer
+/// than its arguments calls this first.
 pub(crate) fn check_size(bytes: usize) -> Result<()> {
     check_length(bytes)?;
     budget::reserve(bytes);

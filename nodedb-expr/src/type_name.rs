@@ -215,8 +215,8 @@ fn shape(modifiers: &[String], geography: bool) -> Result<DataType> {
     }
 }
 
-/// Returns the declared type if its values are stored as another type, as for `name`, `oid` and `varchar` without a length.
-/// Otherwise `None`.
+/// Returns the catalog type of a declaration such as `name`, `oid` or `varchar` without a length, whose values are stored
+/// as another type. Returns `None` for all other declarations.
 pub fn catalog_type(declared: &ast::DataType) -> Option<CatalogType> {
     use ast::DataType as T;
     match declared {

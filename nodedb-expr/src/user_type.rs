@@ -160,8 +160,8 @@ impl UserType {
         })
     }
 
-    /// Returns a copy of the type whose attribute types or base type are replaced by the definitions that `link` returns.
-    /// `None` if `link` replaces none.
+    /// Returns a copy of the type with `link` applied to its attribute types or its base type. `link` returns a replacement
+    /// type, or `None` to keep one. Returns `None` if nothing was replaced.
     pub fn linked(&self, link: impl Fn(DataType) -> Option<DataType>) -> Option<UserType> {
         self.parts().iter().find_map(|part| link(part.data_type))?;
         let relink = |of: &mut DataType| *of = link(*of).unwrap_or(*of);

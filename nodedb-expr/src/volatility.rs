@@ -2,10 +2,11 @@
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Volatility {
-    /// Depends on its arguments only.
+    /// The function's result depends only on its arguments.
     Immutable,
-    /// Has one value per statement; folded when the plan is instantiated.
+    /// The function's result stays the same within a statement. Calls are folded into constants when the plan is
+    /// instantiated.
     Stable,
-    /// Has a value per row.
+    /// The function's result can differ for each row.
     Volatile,
 }

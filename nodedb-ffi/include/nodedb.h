@@ -53,14 +53,14 @@ typedef struct ndb_result ndb_result;
 /* The kind of an ndb_value that is a vector: `length` floats at `data`. */
 #define NDB_VECTOR 6
 
-/* A parameter. The call that takes it copies its data. */
+/* The value of a statement parameter. A function that receives it copies the data. */
 typedef struct ndb_value {
     int kind;
     int64_t integer;
     double real;
     const void *data;
     size_t length;
-    /* NULL, or the type of an NDB_TEXT by its name in pg_type, such as "numeric" or "timestamptz". */
+    /* The SQL type of an NDB_TEXT value, by its name in pg_type, such as "numeric" or "timestamptz". It may be NULL. */
     const char *type_name;
 } ndb_value;
 
@@ -188,9 +188,9 @@ int ndb_query(
     ndb_result **result,
     ndb_error **error);
 
-/* Starts a LIVE SELECT in a separate session, so the connection stays free. `result` is required. Each of its rows is an
- * event: the columns event, row_id, after_id and others come first, then the columns of the query. Freeing the result ends
- * the query. */
+/* Starts a LIVE SELECT in a separate session, so the connection stays free. `result` is required, and freeing it ends the
+ * query. Each row of the result is an event. The event's own columns, such as event, row_id and after_id, come before the
+ * columns of the query. */
 int ndb_live(
     ndb_connection *connection,
     const char *sql,
@@ -199,7 +199,8 @@ int ndb_live(
     ndb_result **result,
     ndb_error **error);
 
-/* Reads rows by their primary key, which has one column. `columns` is NULL for all, or names followed by NULL. */
+/* Reads rows by primary key. The key must have a single column. `columns` is a NULL-terminated array of column names, or
+ * NULL for all columns. */
 int ndb_get(
     ndb_connection *connection,
     const char *table,
@@ -209,8 +210,8 @@ int ndb_get(
     ndb_result **result,
     ndb_error **error);
 
-/* Inserts or replaces rows, all or none. `columns` are names followed by NULL; the other columns get their defaults.
- * `values` holds one row after the other, `count` values in all. */
+/* Inserts or replaces rows atomically. `columns` is a NULL-terminated array of column names; the other columns get their
+ * defaults. `values` holds the rows one after the other, and `count` is the total number of values. */
 int ndb_put(
     ndb_connection *connection,
     const char *table,
@@ -300,7 +301,8 @@ int64_t ndb_result_count(ndb_result *result);
 /* Cancels the request of this result, like ndb_cancel. It also ends a live query. */
 void ndb_result_cancel(ndb_result *result);
 
-/* Frees a result. A request that has not ended is cancelled, so wait for a write first. NULL is allowed. */
+/* Frees a result, and cancels its request if that is still running. So wait for a write to end before you free its result.
+ * NULL is allowed. */
 void ndb_result_free(ndb_result *result);
 
 #ifdef __cplusplus

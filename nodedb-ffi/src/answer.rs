@@ -57,8 +57,8 @@ pub struct State {
     is_read: bool,
 }
 
-/// A guard that sets the outcome of an answer. If it is dropped unfinished, the answer fails with the error that the
-/// connection was closed.
+/// A guard that ensures that a request's answer gets an outcome. If the guard is dropped before `finish` is called, the
+/// request fails with the error that the connection was closed.
 pub struct Unfinished(pub Arc<Answer>);
 
 impl Unfinished {
@@ -126,7 +126,7 @@ impl Answer {
         self.taken.notify_one();
     }
 
-    /// Receives the rows and the outcome.
+    /// Receives the server's rows into this answer until the request ends, and returns the request's outcome.
     pub async fn fill(&self, mut rows: Rows) -> Result<Done> {
         let canceller = rows.canceller();
         let cancelling = async {

@@ -142,7 +142,7 @@ impl Reader {
         Ok(Some(position.json.as_ptr()))
     }
 
-    /// Waits for the columns, and gives them with standard Arrow types.
+    /// Waits until the result's columns are known, and returns them as Arrow fields with standard types.
     pub fn fields(&self) -> Result<Fields> {
         self.wait(Until::Rows, None)?;
         let columns = self.answer.state().columns.clone();
@@ -150,7 +150,7 @@ impl Reader {
         Ok(fields.collect())
     }
 
-    /// The next rows in the types of `fields`; `None` at the end.
+    /// Returns the next batch of rows as an Arrow array with the types of `fields`, or `None` at the end.
     pub fn next_arrow(&self, fields: &Fields) -> Result<Option<StructArray>> {
         let Some((batch, columns)) = self.batch()? else {
             return Ok(None);

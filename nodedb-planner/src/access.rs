@@ -62,7 +62,7 @@ pub fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
     Ok(Plan::Relational(Box::new(plan)))
 }
 
-/// Plans a [`Chain`] that has no order, limit or count. The plan returns `columns`.
+/// Plans a filtered table scan ([`Chain`]) that has no order, limit or count. The plan returns `columns`.
 pub(crate) fn plan_chain(
     chain: &Chain,
     columns: &[(ColumnId, nodedb_expr::catalog::ResultColumn)],
@@ -158,7 +158,8 @@ fn number_copies(query: &mut Query) {
     of_tree(&mut query.rel, &mut Vec::new(), &mut next);
 }
 
-/// A chain of operators over one scan, every expression in terms of the scan's columns.
+/// A query on one table, flattened from a chain of operators into a scan with its conditions, order and limit. All
+/// expressions refer to the scan's columns.
 pub struct Chain {
     pub scan: Scan,
     pub conjuncts: Vec<Expr>,
@@ -167,14 +168,14 @@ pub struct Chain {
     pub offset: u64,
     /// The definitions of the columns that operators above the scan produce, as expressions over the scan's columns.
     pub meaning: Vec<(ColumnId, Expr)>,
-    /// Set if the chain computes nothing but a count of all rows. It holds the ids of the columns that get the count.
+    /// The ids of the result columns that hold the row count, if the query only counts its rows. Otherwise `None`.
     pub count: Option<Vec<ColumnId>>,
     /// It has a security barrier, so only leakproof conditions may be added.
     has_barrier: bool,
 }
 
 impl Chain {
-    /// The set query that counts the chain's rows.
+    /// Builds the set query that counts the rows which this single-table query selects.
     pub fn count_query(&self) -> Result<SetQuery> {
         let indexed = expression_index::IndexedExpressions::of(&self.scan, &self.conjuncts);
         let terms = self.conjuncts.iter().map(|e| indexed.term(e.clone()));
@@ -423,8 +424,8 @@ fn get_plan(
     })))
 }
 
-/// Plans a read by primary key, if `conjuncts` fix the whole key. Returns the read, and the expressions `shown` rewritten
-/// over its output columns.
+/// Plans a read by primary key, if the conditions `conjuncts` fix the whole key. Also returns the result expressions
+/// `shown`, rewritten to refer to the read's output columns.
 pub fn get_of(
     scan: &Scan,
     conjuncts: &[Expr],
@@ -630,7 +631,7 @@ fn within(value: &Value, data_type: &DataType) -> Option<Option<Value>> {
     }
 }
 
-/// The ranking that an ORDER BY term asks for.
+/// Converts an ORDER BY term into a ranking by text score or by distance. Returns `None` if the term is not such a ranking.
 pub(crate) fn rank_of(scan: &Scan, key: &SortKey) -> Result<Option<RankSpec>> {
     if let Expr::Column { id, .. } = &key.expr
         && let Some(extra) = scan.extras.iter().find(|e| e.column == *id && e.is_score())

@@ -14,7 +14,8 @@ use nodedb_types::{Failure, Result, SqlState};
 /// The size in bytes up to which a buffer does not count against the memory limit for large buffers.
 pub const UNCOUNTED_BYTES_MAX: usize = 256 << 10;
 
-/// A handle to a node's memory budget for large connection buffers. It charges their bytes to one claimant, such as a role.
+/// A handle to a node's memory budget for large connection buffers. Buffers that are reserved through it count against the
+/// share of one claimant, such as a role.
 pub struct Buffers {
     used: Arc<ByteLedger>,
     claimant: Claimant,
@@ -100,8 +101,8 @@ impl Counted {
         }
     }
 
-    /// Creates a reservation for memory that has no size limit of its own, such as a decoded request. Even as the node's
-    /// only large buffer, it may exceed the budget only up to the maximum size of a message.
+    /// Creates a reservation for memory that has no size limit of its own, such as a decoded request. A lone large buffer
+    /// may normally exceed the budget. This one may do so only up to the maximum size of a message.
     pub fn bounded(buffers: &Arc<Buffers>) -> Counted {
         Counted {
             alone_bytes_max: MESSAGE_BYTES_MAX,
@@ -109,13 +110,13 @@ impl Counted {
         }
     }
 
-    /// Divides the size up to which a buffer is not counted by `count`, for a connection that holds `count` buffers at
-    /// once.
+    /// Divides the reservation's free allowance (the size that is not charged to the budget) by `count`. Use it for a
+    /// connection that holds `count` buffers at once.
     pub fn divide_uncounted(&mut self, count: usize) {
         self.uncounted_bytes_max = UNCOUNTED_BYTES_MAX / count;
     }
 
-    /// Counts `bytes` in place of the previous size. Fails like [`Buffers::reserve`].
+    /// Changes the size of the reservation to `bytes`. Fails like [`Buffers::reserve`].
     pub fn resize(&mut self, bytes: usize) -> Result<()> {
         self.reservation = None;
         if bytes > self.uncounted_bytes_max {

@@ -181,8 +181,8 @@ fn too_large() -> Failure {
 }
 
 impl ClientSchema {
-    /// The tables and views in the schemas that the session may use, by name. Temporary tables, partitions and histories are
-    /// left out.
+    /// Describes the tables and views in all schemas that the session may use, sorted by name. Temporary tables, partitions
+    /// and history tables are left out.
     pub(crate) fn describe(session: &Session) -> ClientSchema {
         let catalog = session.catalog();
         let is_listed = |name: &RelationName| {

@@ -30,7 +30,7 @@ use crate::stream::Stream;
 use nodedb_control::node::{Node, Worker};
 use nodedb_control::worker::pool::Pool;
 
-/// Accepts connections until the node stops and hands each to a worker, where `serve` runs over it.
+/// Accepts connections until the node stops. Each connection is passed to a worker, which calls `serve` with it.
 pub async fn accept<F, W>(listener: TcpListener, pool: Pool, node: Arc<Node>, serve: F)
 where
     F: Fn(Stream, Rc<Worker>) -> W + Clone + Send + 'static,

@@ -126,15 +126,16 @@ fn open_target(target: &Path, data_dir: &Path) -> Result<(PathBuf, File)> {
 pub enum Moment {
     /// The last commit in the backup.
     Newest,
-    /// Everything up to this commit.
+    /// Restores all commits up to and including this one.
     Commit(CommitTs),
-    /// Everything up to the end of this microsecond since 1970. If the value is a whole millisecond, that entire
-    /// millisecond is included.
+    /// Restores all commits up to and including this time, in microseconds since 1970. If the value is a whole millisecond,
+    /// that entire millisecond is included.
     Time(i64),
 }
 
 impl Moment {
-    /// Reads a commit timestamp, or a time as text; without a zone it is in UTC.
+    /// Parses a restore point, which is either a commit timestamp or a date and time. A time without a zone is taken as
+    /// UTC.
     pub fn parse(text: &str) -> Result<Moment> {
         if let Ok(commit) = text.parse() {
             return Ok(Moment::Commit(CommitTs(commit)));

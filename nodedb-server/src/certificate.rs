@@ -90,8 +90,8 @@ impl Certificate {
         Ok(Some(certificate))
     }
 
-    /// Reads the files again, for connections from now on. The old certificate stays in use when the new
-    /// one cannot be used; the log says why.
+    /// Reloads the certificate files for future connections. If the new certificate cannot be used, keeps the old one and
+    /// logs the reason.
     pub(crate) fn reload(&self) {
         let replace = |new: &[u8], key: &[u8], authorities: Option<&[u8]>| {
             self.tls.replace(new, key, authorities)

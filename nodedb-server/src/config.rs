@@ -17,8 +17,8 @@ use nodedb_types::{Failure, Result, SqlState, limits};
 
 use crate::log::{LevelFilter, LogConfig, LogFormat};
 
-/// A setting: its name in files (`pg_port`); the flag is `--pg-port`, the variable
-/// `NODEDB_PG_PORT`.
+/// One server setting. A setting named `pg_port` in the configuration file has the flag `--pg-port` and the environment
+/// variable `NODEDB_PG_PORT`.
 pub struct Setting {
     pub name: &'static str,
     pub help: &'static str,
@@ -53,7 +53,7 @@ pub struct Config {
     pub resp_port: Option<u16>,
     /// The TCP port for points in line protocol. `None` disables the listener.
     pub points_port: Option<u16>,
-    /// Clients may encrypt their connections. Off for a node that only its own process connects to.
+    /// Whether clients may use TLS. It is false for a node that only its own process connects to.
     pub has_tls: bool,
     /// The PEM file with the TLS certificate. Set it together with `tls_key`, or set neither to let the server generate a
     /// certificate.
@@ -86,7 +86,8 @@ pub struct Config {
     pub traces: TraceConfig,
     /// The settings that were set explicitly, in the order in which they were applied.
     pub given: Vec<Given>,
-    /// `NODEDB_*` variables that were ignored, each with the variable that may have been meant.
+    /// The unknown `NODEDB_*` environment variables, which were ignored. Each comes with a suggested correct name, if there
+    /// is one.
     pub ignored: Vec<(String, Option<String>)>,
 }
 
@@ -101,7 +102,7 @@ pub struct TraceConfig {
     pub ratio: Option<f64>,
 }
 
-/// A setting that does not have its default.
+/// A setting that was set explicitly, with its value and the source of that value.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Given {
     pub name: &'static str,
@@ -119,7 +120,7 @@ const SECRETS: &[&str] = &["join_token", "otlp_endpoint"];
 pub struct ConsumerConfig {
     /// The number of concurrent tasks that run each consumer.
     pub runners: u16,
-    /// The destinations that webhooks and models may connect to, in addition to public addresses.
+    /// The non-public network destinations that webhooks and models may connect to. Public addresses are always allowed.
     pub outbound_allow: AllowList,
 }
 
@@ -130,14 +131,14 @@ pub struct ClusterSettings {
     pub port: u16,
     /// The host, and optionally the port, at which the other nodes reach this node.
     pub advertise: Option<String>,
-    /// The address of any node of the cluster. Only an empty data directory uses it.
+    /// The address of any node of the cluster to join. It is used only if the data directory is empty.
     pub join: Option<String>,
     pub join_token: Option<String>,
-    /// Bytes of the Raft log that are kept for nodes that are behind.
+    /// The size in bytes of the Raft log that is retained so that lagging nodes can catch up.
     pub raft_log: u64,
 }
 
-/// Every setting there is.
+/// The table of all server settings.
 pub static SETTINGS: &[Setting] = &[
     Setting {
         name: "data_dir",

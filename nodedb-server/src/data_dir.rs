@@ -18,9 +18,11 @@ use nodedb_data::store::ids::IdSpace;
 use nodedb_types::{Failure, Result, SqlState, limits};
 use serde::{Deserialize, Serialize};
 
-/// The data directory format that this build reads and writes. Format 3 added the manifest checksum and packed writes in
-/// the store. Format 4 added a column encoding for short words. Format 5 added the file inventory, tables that are set
-/// aside, and the mark of a restored copy.
+/// The version of the data directory format that this build reads and writes.
+///
+/// Format 3 added the manifest checksum and packed writes in the store. Format 4 added a column encoding for short strings.
+/// Format 5 added the inventory of required files, the setting aside of tables that cannot be loaded, and the flag for a
+/// restored copy.
 pub const FORMAT: u32 = 5;
 /// The oldest format that this build converts: every collection has row ids of its own.
 const OLDEST: u32 = 2;
@@ -31,7 +33,8 @@ const OLDEST: u32 = 2;
 pub struct Manifest {
     pub format: u32,
     pub shards: u16,
-    /// The number of row ids in one extent. A table has `extents` extents, and extent `e` belongs to shard `e mod shards`.
+    /// The number of row ids in one id range (here called an extent). A table has `extents` such ranges, and range `e`
+    /// belongs to shard `e mod shards`.
     pub extent_ids: u32,
     pub extents: u32,
     /// The database id, in hexadecimal. Every log contains it, so that a log of another database is never read.
@@ -89,7 +92,8 @@ pub(crate) fn io(what: &str, path: &Path, error: &std::io::Error) -> Failure {
 
 impl DataDir {
     /// Opens a data directory, creating it if needed. `shards` is the requested number of shards, if any. For a new
-    /// directory, `processors` determines the default number of shards, and `random` supplies two random words.
+    /// directory, `processors` determines the default number of shards, and `random` supplies the database id and the hash
+    /// seed.
     pub fn open(
         path: &Path,
         shards: Option<u16>,
@@ -217,7 +221,8 @@ pub(crate) fn open_stopped(path: &Path) -> Result<(Manifest, File)> {
     Ok((manifest, lock))
 }
 
-/// Removes the inventory durably, before the files that it lists are replaced.
+/// Durably removes the inventory, the list of files that must exist in the data directory. Call this before replacing those
+/// files.
 pub(crate) fn remove_inventory(data_dir: &Path) -> Result<()> {
     let inventory = data_dir.join(nodedb_data::inventory::FOLDER);
     match fs::remove_dir_all(&inventory) {
@@ -314,8 +319,9 @@ fn sum_line(lines: &str) -> String {
     format!("crc32c = \"{:08x}\"\n", crc32c::crc32c(lines.as_bytes()))
 }
 
-/// Parses a manifest in the current format or in a convertible older one; the oldest has no checksum. `path` is only for
-/// messages. Fails with 55N01 for any other format, and with XX001 if the manifest is damaged.
+/// Parses a manifest in the current format, or in an older one that can be converted. The oldest such format has no
+/// checksum. Fails with 55N01 for any other format, and with XX001 if the manifest is damaged. `path` is used only in error
+/// messages.
 pub(crate) fn read_manifest(path: &Path, text: &str) -> Result<Manifest> {
     let corrupt = |why: String| {
         Failure::new(
@@ -407,7 +413,8 @@ pub(crate) fn with_io<T>(
     drive::run(&io, work(&io)).ok_or_else(gone)?
 }
 
-/// Fails with 0A000 for a URL such as `s3://bucket/x`. As a path it would name a local folder `s3:`.
+/// Fails with 0A000 if the path is a URL such as `s3://bucket/x`, which would otherwise be taken for a local folder named
+/// `s3:`.
 pub fn refuse_url(place: &Path) -> Result<()> {
     let text = place.to_string_lossy();
     let in_scheme = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);

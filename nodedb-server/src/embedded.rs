@@ -75,7 +75,7 @@ impl EmbeddedNode {
         &self.pass
     }
 
-    /// A function that opens a connection. It fails with 57P01 after the stop.
+    /// Returns a function that opens a connection to this node. Once the node has stopped, that function fails with 57P01.
     pub fn dialer(&self) -> impl Fn() -> Result<DuplexStream> + Send + Sync + use<> {
         let pool: Pool = self.planes.pool.clone();
         move || {

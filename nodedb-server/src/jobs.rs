@@ -86,7 +86,7 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
     ]
 }
 
-/// A stopped scheduler with all jobs. `spawn` passes their runs to a worker.
+/// Creates a scheduler with all background jobs, without starting it. `spawn` hands each run of a job to a worker thread.
 pub fn scheduler(config: &Config, time: Arc<dyn TimeSource>, spawn: Spawn) -> Scheduler {
     let mut runner = JobRunner::new(spawn);
     let jobs = list(config).into_iter();

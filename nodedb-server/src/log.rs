@@ -73,7 +73,7 @@ static QUEUE: OnceLock<SyncSender<Entry>> = OnceLock::new();
 /// Lines that found the queue full.
 static LOST: AtomicU64 = AtomicU64::new(0);
 
-/// Begins the log of this process, panics included. Only the first call has an effect.
+/// Starts logging for this process, including the logging of panics. Only the first call has an effect.
 pub fn start(config: &LogConfig) -> Result<()> {
     let output: Box<dyn Write + Send> = match &config.file {
         None => Box::new(io::stderr()),

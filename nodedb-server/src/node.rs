@@ -95,7 +95,8 @@ impl Node {
         })
     }
 
-    /// Returns the URL with which this process can connect to its standalone node, regardless of any passwords.
+    /// Returns a URL with which this process can connect to the node without knowing a password. This applies to a
+    /// standalone node.
     pub fn own_url(&self) -> &str {
         &self.own_url
     }
@@ -122,8 +123,7 @@ impl Node {
         }
     }
 
-    /// Reads the certificate for TLS again, for connections from now on. When that fails, the old one
-    /// stays in use and the log says why.
+    /// Reloads the TLS certificate for future connections. If that fails, keeps the old certificate and logs the reason.
     pub fn reload_certificate(&self) {
         if let Some(certificate) = &self.certificate {
             certificate.reload();
@@ -159,8 +159,9 @@ impl Running {
     }
 }
 
-/// Makes a data directory the only node of a new cluster, and gives the join token. A missing one is created, with
-/// `shards`. Fails with 55006 while a server has it open, and with 55000 if it belongs to a cluster.
+/// Turns a data directory into the only node of a new cluster, and returns the join token. A missing directory is created
+/// with `shards` shards. Fails with 55006 if a server has the directory open, and with 55000 if it already belongs to a
+/// cluster.
 pub fn init_cluster(data_dir: &Path, shards: Option<u16>) -> Result<String> {
     if !is_member(data_dir) {
         // This creates, converts or recovers it. Other nodes then copy a complete database.

@@ -59,14 +59,14 @@ pub(crate) struct Setup {
     pub is_replica: bool,
 }
 
-/// The running planes.
+/// A node's running control, data and event planes.
 pub(crate) struct Planes {
     pub node: Arc<nodedb_control::node::Node>,
     pub pool: Pool,
     pub layout: Layout,
     /// The database files that a backup or a cluster snapshot copies.
     pub source: Source,
-    /// The ring ends that the Raft thread uses to communicate with the cores. Only a cluster node has them.
+    /// The Raft thread's ends of the ring buffers that connect it to the cores. `None` unless the node is in a cluster.
     pub raft_ends: Option<RaftEnds>,
     pub replica: Option<Arc<Replica>>,
     io: IoChoice,
@@ -80,7 +80,7 @@ pub(crate) struct Planes {
     data_dir: DataDir,
 }
 
-/// How many threads of each kind run, and whether they may spin.
+/// The numbers of core and worker threads that a node runs, and whether they may busy-wait.
 pub(crate) struct Layout {
     processors: u16,
     shards: u16,
@@ -267,7 +267,7 @@ impl Planes {
         self.events.iter().for_each(|(_, jobs)| jobs.start());
     }
 
-    /// Ends the jobs and the sessions. Commits under way may finish.
+    /// Stops the background jobs and ends the sessions. Commits that are in progress may still finish.
     pub fn stop_sessions(&mut self) {
         self.events.iter().for_each(|(_, jobs)| jobs.stop());
         if let Some(workers) = self.workers.take() {
@@ -275,7 +275,7 @@ impl Planes {
         }
     }
 
-    /// Ends sessions, and lets the cores finish what they have begun.
+    /// Stops the planes: ends the sessions, and lets the cores finish their pending work.
     pub fn stop(mut self) -> Result<()> {
         self.stop_sessions();
         // It ends after the workers that read from it, and before the cores whose logs it reads.

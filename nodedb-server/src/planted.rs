@@ -9,7 +9,8 @@ fn is_planted(name: &str) -> bool {
     cfg!(debug_assertions) && std::env::var("NODEDB_TEST_FAULT").is_ok_and(|fault| fault == name)
 }
 
-/// Lowers all size thresholds if `NODEDB_TEST_THRESHOLDS` is `low`, so that a few rows take the paths for large data.
+/// Lowers all size thresholds if `NODEDB_TEST_THRESHOLDS` is `low`, so that tests reach the code for large data with only a
+/// few rows.
 pub fn apply_thresholds() {
     if std::env::var("NODEDB_TEST_THRESHOLDS").is_ok_and(|value| value == "low") {
         nodedb_types::lower_thresholds();
@@ -25,7 +26,8 @@ pub fn of_raft() -> link::Faults {
     }
 }
 
-/// Whether the test fault `no_room` is active. It makes a leader find no room for the log of a node that is catching up.
+/// Whether the test fault `no_room` is active. With it, a leader acts as if it had no space to retain the log for a node
+/// that is catching up.
 pub fn has_no_room() -> bool {
     is_planted("no_room")
 }

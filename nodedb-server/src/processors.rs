@@ -18,7 +18,8 @@ pub fn count() -> u16 {
     available_parallelism().map_or(1, |n| n.get().min(usize::from(u16::MAX)) as u16)
 }
 
-/// Returns a warning if the machine has more processors than the data directory has shards, so that some cannot run a core.
+/// Returns a warning if the machine has more processors than the data directory has shards. The extra processors then
+/// cannot run a data plane core.
 pub fn unused(processors: u16, shards: u16) -> Option<String> {
     (processors > shards)
         .then(|| format!("only {shards} of {processors} processors run cores, one for each shard"))

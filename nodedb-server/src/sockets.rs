@@ -60,8 +60,8 @@ fn duplicate(socket: &TcpListener) -> Result<TcpListener> {
     duplicate.map_err(|e| cannot("cannot set up a socket", &e))
 }
 
-/// Sockets that are bound and not yet served, so that a port in use is found before anything else
-/// is done.
+/// A node's client sockets. They are bound before anything is served, so that a port already in use is detected at the very
+/// start.
 pub(crate) struct Sockets {
     pub addresses: Addresses,
     pg: TcpListener,
@@ -100,8 +100,8 @@ impl Sockets {
         })
     }
 
-    /// Accepts clients until the workers of `pool` stop. The sockets stay bound while `self` lives, so later clients wait
-    /// for the next pool.
+    /// Accepts clients until the workers of `pool` stop. The sockets stay bound as long as `self` lives, so clients that
+    /// connect afterwards wait until this is called with another pool.
     pub fn serve(&self, pool: &Pool, node: &Arc<nodedb_control::node::Node>) -> Result<()> {
         accept(&self.pg, pool, node, pgwire::connection::serve)?;
         accept(&self.native, pool, node, native::serve)?;

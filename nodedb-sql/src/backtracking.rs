@@ -40,7 +40,7 @@ impl Backtracking {
         }
     }
 
-    /// Counts a step of the parser.
+    /// Counts one parser step against the backtracking limit.
     pub(super) fn step(&self) {
         budget::tick();
         match self.steps_left.get().checked_sub(1) {

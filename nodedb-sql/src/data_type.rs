@@ -63,8 +63,8 @@ pub(crate) fn cast_call(parser: &mut Parser) -> Result<Expr, ParserError> {
     Ok(cast(CastKind::Cast, operand, to))
 }
 
-/// Parses a cast such as `::national character`. Returns `None` for other types, which sqlparser handles without copying
-/// the operand.
+/// Parses a cast such as `::national character`. Returns `None` for casts to other types. Those are left to sqlparser,
+/// which avoids copying the operand.
 pub(crate) fn national_cast(
     parser: &mut Parser,
     operand: &Expr,

@@ -123,7 +123,7 @@ pub(crate) fn symmetric(low: Expr) -> Expr {
     Expr::Tuple(vec![Tag::Symmetric.expr(), low])
 }
 
-/// The lower bound of a `BETWEEN`, and whether the range is `SYMMETRIC`.
+/// Decodes the `low` operand of a parsed `BETWEEN`. Returns the actual lower bound, and whether the range is `SYMMETRIC`.
 pub fn lower_bound(low: &Expr) -> (&Expr, bool) {
     match low {
         Expr::Tuple(pair) if pair.len() == 2 && Tag::Symmetric.is_expr(&pair[0]) => {
@@ -133,7 +133,7 @@ pub fn lower_bound(low: &Expr) -> (&Expr, bool) {
     }
 }
 
-/// `EXPLAIN WHY key query`.
+/// Builds the syntax tree of `EXPLAIN WHY key query`.
 pub fn explain_why(key: Expr, query: ast::Statement) -> ast::Statement {
     ast::Statement::Explain {
         describe_alias: ast::DescribeAlias::Explain,
@@ -172,7 +172,7 @@ pub(crate) fn as_variadic(operand: Expr) -> Expr {
     Expr::Tuple(vec![Tag::Variadic.expr(), operand])
 }
 
-/// What follows `VARIADIC`, if the expression has that word.
+/// Returns the expression after `VARIADIC`, or `None` if the argument is not marked `VARIADIC`.
 pub fn variadic(argument: &Expr) -> Option<&Expr> {
     match argument {
         Expr::Tuple(pair) if pair.len() == 2 && Tag::Variadic.is_expr(&pair[0]) => Some(&pair[1]),
@@ -188,7 +188,8 @@ pub fn using(list: &[ObjectName]) -> (&[ObjectName], Option<&ObjectName>) {
     }
 }
 
-/// Whether an `ASOF JOIN` keeps rows without a match. `None` for a `MATCH_CONDITION` that a user wrote.
+/// Returns whether an `ASOF JOIN` is a left join, which keeps rows without a match. Returns `None` if the user wrote the
+/// `MATCH_CONDITION` clause explicitly.
 pub fn is_left_asof(match_condition: &Expr) -> Option<bool> {
     let is_left = Tag::LeftAsOf.is_expr(match_condition);
     (is_left || Tag::InnerAsOf.is_expr(match_condition)).then_some(is_left)
@@ -239,15 +240,15 @@ impl Exclusion {
         }
     }
 
-    /// Encodes this `EXCLUDE` clause and the optional base window into one token, which takes the place of the base
-    /// window's name.
+    /// Encodes this `EXCLUDE` clause and the optional name of the base window into one token. The token goes where
+    /// sqlparser expects the base window's name.
     pub(crate) fn with_base(self, base: Option<&Ident>) -> Token {
         let base = base.map(lowered).unwrap_or_default();
         Token::make_word(&format!("{}{base}", self.words()), Some(TAG_QUOTE))
     }
 }
 
-/// The window that a window extends, and its `EXCLUDE` clause.
+/// Returns the name of the base window that `window` extends, and the `EXCLUDE` clause of `window`. Either may be absent.
 pub fn window_base(window: &WindowSpec) -> (Option<Ident>, Option<Exclusion>) {
     let name = window.window_name.as_ref();
     let tag = name.filter(|name| name.quote_style == Some(TAG_QUOTE));
@@ -306,8 +307,8 @@ pub fn insert_columns(list: &[ObjectName]) -> (&[ObjectName], Option<Overriding>
 /// The conflict target: the text between `ON CONFLICT` and `DO`.
 pub enum Arbiter<'a> {
     Columns(&'a [Ident]),
-    /// The columns or expressions of an index, and an optional `WHERE` condition that implies the predicate of a partial
-    /// index.
+    /// The columns or expressions that identify a unique index, and an optional `WHERE` condition. To match a partial
+    /// index, the condition must imply the index's predicate.
     Index(Vec<&'a Expr>, Option<&'a Expr>),
     Constraint(&'a ObjectName),
 }

@@ -39,7 +39,7 @@ pub(crate) fn invalid<T>(message: impl Into<String>) -> ParseResult<T> {
     Err(Failure::new(SqlState::SyntaxError, message.into()).into())
 }
 
-/// Whether a token is this word without quotes, or this symbol.
+/// Whether a token is the unquoted word or the symbol `wanted`.
 pub(crate) fn is(token: &Token, wanted: &str) -> bool {
     budget::tick();
     match token {
@@ -54,14 +54,14 @@ pub(crate) fn is(token: &Token, wanted: &str) -> bool {
     }
 }
 
-/// Whether a token is one of some words, which are separated by blanks.
+/// Whether a token matches any entry in the space-separated list `words`.
 pub(crate) fn is_any(token: &Token, words: &str) -> bool {
     words.split(' ').any(|word| is(token, word))
 }
 
 /// The basic parsing operations over the tokens of one statement. The tokens contain no white space.
 pub(crate) trait Grammar: Sized {
-    /// The token that comes after `skipped` others.
+    /// Peeks at the token `skipped` positions ahead. 0 is the next token.
     fn ahead(&self, skipped: usize) -> &Token;
 
     fn skip(&mut self);
@@ -73,7 +73,7 @@ pub(crate) trait Grammar: Sized {
 
     fn expr(&mut self) -> ParseResult<Expr>;
 
-    /// Whether a phrase comes next.
+    /// Whether the next tokens match `phrase`, a space-separated sequence of words and symbols. Consumes nothing.
     fn sees(&self, phrase: &str) -> bool {
         let mut words = phrase.split(' ').enumerate();
         words.all(|(at, word)| is(self.ahead(at), word))
@@ -88,7 +88,7 @@ pub(crate) trait Grammar: Sized {
         is_next
     }
 
-    /// Consumes a phrase, or fails at its first word that is missing.
+    /// Consumes the space-separated words of `phrase`. Fails with a syntax error at the first word that does not match.
     fn need(&mut self, phrase: &str) -> ParseResult<()> {
         match phrase.split(' ').find(|word| !self.eat(word)) {
             Some(missing) => self.unexpected(&missing.to_uppercase()),
@@ -96,7 +96,7 @@ pub(crate) trait Grammar: Sized {
         }
     }
 
-    /// Consumes the first of these phrases that comes next, and returns its value.
+    /// Consumes the first phrase in `choices` that matches the next tokens, and returns the value paired with it.
     fn choose<T: Copy>(&mut self, choices: &[(&str, T)]) -> Option<T> {
         let found = choices.iter().find(|(phrase, _)| self.eat(phrase));
         found.map(|(_, value)| *value)
@@ -134,8 +134,8 @@ pub(crate) trait Grammar: Sized {
         Ok((name, self.qualified_name()?))
     }
 
-    /// Parses `[ONLY] name [*]`, and returns the name and whether `ONLY` was given. Also accepts the marker [`ONLY`], which
-    /// the token rewrite substitutes after some keywords.
+    /// Parses `[ONLY] name [*]`, and returns the name and whether `ONLY` was given. Also accepts the marker [`ONLY`] after
+    /// the name, where an earlier pass over the tokens may have put it.
     fn table_name(&mut self) -> ParseResult<(ObjectName, bool)> {
         let is_only = self.eat("only");
         let name = self.qualified_name()?;
@@ -152,7 +152,7 @@ pub(crate) trait Grammar: Sized {
         Ok(text)
     }
 
-    /// A number as it is written, with its minus sign. `None` if something else comes next.
+    /// Consumes a number and returns its text, including any minus sign. Returns `None` if no number comes next.
     fn number(&mut self) -> Option<String> {
         let (number, tokens) = match (self.ahead(0), self.ahead(1)) {
             (Token::Number(digits, _), _) => (digits.clone(), 1),
@@ -239,5 +239,6 @@ impl Grammar for Parser<'_> {
     }
 }
 
-/// The marker that the token rewrite puts after a table name to represent `ONLY`, which sqlparser cannot parse.
+/// The words that stand in for `ONLY`, which sqlparser cannot parse. A pass over the tokens puts them after the table name
+/// before parsing.
 pub(crate) const ONLY: &str = "WITH ORDINALITY";

@@ -13,7 +13,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 /// parentheses than the statement that made it.
 const LEVELS_MAX: usize = STATEMENT_DEPTH_MAX + 4;
 
-/// 54000 when the text is longer than a statement may be.
+/// Fails with 54000 if the text exceeds the maximum length of a statement.
 pub fn check_length(text: &str) -> Result<()> {
     if text.len() <= STATEMENT_TEXT_BYTES_MAX {
         return Ok(());
@@ -25,7 +25,7 @@ pub fn check_length(text: &str) -> Result<()> {
     .with_hint("load many rows with COPY, or in several statements"))
 }
 
-/// 54001 when the tokens nest too deeply or chain too many operators.
+/// Fails with 54001 if the tokens nest too deeply or chain too many operators.
 pub fn check_shape(tokens: &[TokenWithSpan]) -> Result<()> {
     let mut levels = vec![Level::default()];
     let (mut expects_name, mut is_qualified) = (false, false);

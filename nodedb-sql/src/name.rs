@@ -5,7 +5,8 @@ use nodedb_types::quote::quoted;
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 
-/// A name in lower case unless it is quoted, cut to [`NAME_BYTES_MAX`] as PostgreSQL does.
+/// Returns an identifier's name, in lower case unless it is quoted. As in PostgreSQL, it is truncated to
+/// [`NAME_BYTES_MAX`].
 pub fn lowered(ident: &Ident) -> String {
     let mut name = field(ident);
     name.truncate(name.floor_char_boundary(NAME_BYTES_MAX));
@@ -40,7 +41,7 @@ pub fn fold(ident: &Ident) -> Result<String> {
     Ok(name)
 }
 
-/// The schema, if one is given, and the name of a relation.
+/// Splits a relation's name into its optional schema and its unqualified name.
 pub fn relation(name: &ObjectName) -> Result<(Option<String>, String)> {
     let parts = name
         .0

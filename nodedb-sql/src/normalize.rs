@@ -34,8 +34,8 @@ enum Kind {
     Other,
 }
 
-/// Hashes a statement's text, ignoring constants, white space, comments and letter case. With `keeps_constants`, the
-/// constants are hashed too, as is done for statements other than queries and writes.
+/// Hashes a statement's text, ignoring white space, comments and letter case. Constants are ignored too, unless
+/// `keeps_constants` is set. Callers set it for statements other than queries and writes.
 pub fn fingerprint(text: &str, keeps_constants: bool) -> u64 {
     let mut hasher = DefaultHasher::new();
     scan(text, |piece, kind, is_constant| {

@@ -10,7 +10,7 @@ use sqlparser::tokenizer::Token;
 use crate::grammar::Grammar;
 use crate::query::call;
 
-/// Reads an object from its opening brace.
+/// Parses an object literal such as `{name: 'Ada'}`, starting at its opening brace.
 pub(crate) fn object(parser: &mut Parser) -> Result<Expr, ParserError> {
     container(parser, "jsonb_build_object", &Token::RBrace, |parser| {
         let key = match parser.ahead(0) {

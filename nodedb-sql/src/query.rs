@@ -32,7 +32,7 @@ pub fn is_bare_select(query: &ast::Query) -> bool {
     crate::print::text(query) == list
 }
 
-/// A query without clauses around its body.
+/// Wraps `body` in a query that has no `WITH`, `ORDER BY`, `LIMIT` or other clauses.
 pub fn of_body(body: ast::SetExpr) -> Box<ast::Query> {
     Box::new(ast::Query {
         with: None,
@@ -57,7 +57,7 @@ pub(crate) fn parenthesized(content: Vec<Expr>) -> ast::Parens<Vec<Expr>> {
     }
 }
 
-/// A plain call of a function.
+/// Builds the syntax tree of a function call with positional arguments and no clauses.
 pub(crate) fn call(function: &str, span: Span, arguments: impl Iterator<Item = Expr>) -> Expr {
     let arguments = arguments.map(|e| ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e)));
     Expr::Function(ast::Function {
@@ -76,7 +76,7 @@ pub(crate) fn call(function: &str, span: Span, arguments: impl Iterator<Item = E
     })
 }
 
-/// The identifiers in an expression, folded: those that can name columns.
+/// Returns the case-folded identifiers in an expression that could be column names.
 pub fn names_in(expression: &Expr) -> Vec<String> {
     let mut names = Vec::new();
     crate::print::Edits::default().text_with(expression, &mut |part| {

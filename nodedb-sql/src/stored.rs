@@ -6,17 +6,18 @@ use sqlparser::ast::{self, Expr};
 use crate::parse;
 use crate::print::{Print, text};
 
-/// An expression as the catalog stores it. Fails with 0A000 unless the text is parsed to the same tree.
+/// Prints an expression as the text to store in the catalog. Fails with 0A000 unless that text parses back to the same
+/// tree.
 pub fn stored_expression(expression: &Expr) -> Result<String> {
     verified(expression, parse::expression)
 }
 
-/// The query of a view as the catalog stores it. Fails like [`stored_expression`].
+/// Prints a view's query as the text to store in the catalog. Fails like [`stored_expression`].
 pub fn stored_query(query: &ast::Query) -> Result<String> {
     verified(query, parse::query)
 }
 
-/// The statement of a schedule as the catalog stores it. Fails like [`stored_expression`].
+/// Prints a schedule's statement as the text to store in the catalog. Fails like [`stored_expression`].
 pub fn stored_statement(statement: &parse::Statement) -> Result<String> {
     verified(statement, |text| {
         match <[_; 1]>::try_from(parse::parse(text)?) {

@@ -26,7 +26,8 @@ const PIECE_BYTES: usize = 64;
 /// Work of reading one token, in the units of [`budget`].
 const TOKEN_UNITS: usize = 8;
 
-/// The tokens of `text` in their normal form, each with its position.
+/// Splits SQL text into tokens with their positions. White space is dropped, all string literals get one form, and
+/// operators are split as in PostgreSQL.
 pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError> {
     let read = read_all(text)?;
     budget::reserve(size_of_val(&read[..]));
@@ -277,8 +278,8 @@ impl<'a> LineStarts<'a> {
         }
     }
 
-    /// Returns the byte offset of a location. Its line must not be before that of the previous call. Reading the statements
-    /// in order ensures this.
+    /// Returns the byte offset of a location. Successive calls must not go back to an earlier line, which holds if
+    /// statements are read in order.
     pub(crate) fn byte(&mut self, at: Location) -> usize {
         while self.line < at.line {
             match self.text[self.start..].find('\n') {

@@ -22,7 +22,8 @@ fn hash(seed: u64, text: &str) -> u64 {
     (hash ^ hash >> 31) & NUMBER_MAX
 }
 
-/// Returns the bucket that a [`key_text`] hashes to. Zero buckets (a replica that sent no digests) count as one bucket.
+/// Returns the hash bucket of a row's key, given as its [`key_text`]. If `buckets` is 0, because the replica sent no
+/// digests, a single bucket is assumed.
 pub fn bucket(key: &str, buckets: usize) -> usize {
     (hash(0, key) % buckets.max(1) as u64) as usize
 }
@@ -56,7 +57,8 @@ impl Row {
     }
 }
 
-/// The rows of a subscription that the server has sent to one replica, as a hash for each key text.
+/// The server's record of the rows that it has sent to one replica for a subscription. It maps each row's key to the row's
+/// hash.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Sent {
     hashes: BTreeMap<String, u64>,
@@ -88,8 +90,8 @@ impl Sent {
         (sent, difference)
     }
 
-    /// Records the subscription's current `rows`, and returns how they differ from the rows sent before. Only `keys` are
-    /// checked for removed rows, or all keys if it is `None`.
+    /// Records the subscription's current `rows`, and returns how they differ from the rows sent before. A key in `keys`
+    /// that is missing from `rows` counts as removed. If `keys` is `None`, all previously sent keys are checked.
     pub fn update(&mut self, keys: Option<&[Object]>, rows: Vec<Row>) -> Difference {
         let mut present =
             BTreeMap::from_iter(rows.into_iter().map(|row| (key_text(&row.key), row)));

@@ -13,8 +13,8 @@ const TEXT_BYTES_MAX: usize = 512;
 pub struct Ledger {
     /// The number of the last change that was merged or refused.
     pub applied: u64,
-    /// The refusals of the replica's transactions. They are kept until the replica confirms them, because a reply may be
-    /// lost.
+    /// The errors for the replica's transactions that the server refused. They are kept until the replica confirms them,
+    /// because a reply may be lost.
     pub refused: Vec<Refusal>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<Held>,
@@ -30,8 +30,8 @@ pub struct Held {
 }
 
 impl Ledger {
-    /// Begins a push, and returns its unprocessed changes, grouped by transaction. The first group may continue the
-    /// transaction that the server holds, and the last may be incomplete.
+    /// Starts processing a push, and returns its unprocessed changes, grouped by transaction. The first group may continue
+    /// an incomplete transaction from an earlier push, and the last group may be incomplete.
     pub fn admit<'a>(&mut self, push: &'a PushRequest) -> Vec<&'a [Change]> {
         self.refused
             .retain(|refusal| refusal.number > push.confirmed);

@@ -21,7 +21,7 @@ pub type Field = usize;
 pub struct Stamp {
     #[serde(rename = "t")]
     pub time_us: u64,
-    /// The version that the write gave to the row.
+    /// The row's version after this write.
     #[serde(rename = "v")]
     pub version: u64,
     /// The id of the replica that made the write. Empty for the server's own writes.
@@ -70,7 +70,7 @@ pub enum Action {
     Update(Vec<Outcome>),
     /// Deletes the row. Holds the concurrent writes that are lost by the deletion.
     Delete(Vec<(Field, Stamp)>),
-    /// The update loses to a deletion.
+    /// Discards the update, because a concurrent deletion of the row wins over it.
     Lose,
     /// Refuses an update, because the row does not exist and has no tombstone.
     Refuse,
@@ -131,7 +131,7 @@ impl Stamps {
         self.version = at_least_us.max(self.version + 1);
     }
 
-    /// Notes that the row is new. No field has a stamp until it is written.
+    /// Records that the row was inserted, and discards the stamps (last-write records) of all its fields.
     pub fn insert(&mut self, now_us: u64) {
         self.advance(now_us);
         (self.created, self.is_deleted, self.writes) = (self.version, false, Vec::new());
@@ -148,14 +148,14 @@ impl Stamps {
         }
     }
 
-    /// Records that the row was deleted, which turns its stamps into a tombstone.
+    /// Records that the row was deleted. Its merge metadata then serves as a tombstone.
     pub fn delete(&mut self, now_us: u64) {
         self.advance(now_us);
         (self.is_deleted, self.writes) = (true, Vec::new());
     }
 
-    /// Records a write of `fields`. `pushed` is the replica and the time of a pushed change. It is `None` for the server's
-    /// own write, which has seen all earlier writes.
+    /// Records a write of `fields`. For a change from a replica, `pushed` holds the replica's id and the change's time. It
+    /// is `None` for the server's own write, which never conflicts with earlier writes.
     pub fn write(&mut self, fields: &[Field], pushed: Option<(&str, u64)>, role: u32, now_us: u64) {
         let (replica, time_us) = pushed.unwrap_or_default();
         self.advance(now_us.max(time_us));

@@ -20,7 +20,7 @@ pub enum Op {
     Delete,
 }
 
-/// One write of one row.
+/// An insert, update or delete of one row, which a replica pushes to the server.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Change {
@@ -28,7 +28,7 @@ pub struct Change {
     pub number: u64,
     /// The table's name as written in SQL, with or without its schema.
     pub table: String,
-    /// The columns of the primary key.
+    /// The values of the row's primary key, by column name.
     pub key: Object,
     pub op: Op,
     #[serde(default, skip_serializing_if = "Object::is_empty")]
@@ -36,8 +36,8 @@ pub struct Change {
     /// The amount that an update adds to each counter column.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub add: BTreeMap<String, i64>,
-    /// The time of the change in microseconds, from a hybrid clock: the replica's clock, or later if the replica has seen a
-    /// later write of the row.
+    /// The time of the change, in microseconds. It is normally read from the replica's clock, but is moved forward if the
+    /// replica has seen a later write of the row.
     pub time_us: u64,
     /// The server version of the row that this change is based on. `None` if the row came from the replica's own insert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -45,12 +45,12 @@ pub struct Change {
     /// The number of the last change in this change's transaction. `None` if this change is the last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<u64>,
-    /// The trigger on the replica that made this change. A server that has the same trigger skips the change.
+    /// The trigger that made this change on the replica, if any. The server skips the change if it has the same trigger.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trigger: Option<Trigger>,
 }
 
-/// Names a trigger.
+/// Identifies a trigger by its table and its name.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Trigger {
@@ -59,7 +59,7 @@ pub struct Trigger {
 }
 
 impl Change {
-    /// The number of the last change of its transaction. It identifies the transaction.
+    /// Returns the id of this change's transaction, which is the number of the transaction's last change.
     pub fn transaction(&self) -> u64 {
         self.until.unwrap_or(self.number)
     }
@@ -106,7 +106,8 @@ impl Change {
 #[serde(deny_unknown_fields)]
 pub struct PushRequest {
     pub replica: String,
-    /// The replica knows the outcome of all changes up to this number, so the server can forget their refusals.
+    /// The highest change number up to which the replica knows all outcomes. The server can discard its refusals up to this
+    /// number.
     #[serde(default)]
     pub confirmed: u64,
     /// Whether all values, including those of JSON columns, are strings in PostgreSQL's text format.
@@ -120,7 +121,8 @@ pub struct PushRequest {
 }
 
 impl PushRequest {
-    /// Fails with 22023 or 54000 if the request as a whole is wrong.
+    /// Validates the replica id, the number of changes, their numbering and their transaction boundaries. Fails with 22023
+    /// or 54000.
     pub fn check(&self) -> Result<(), Error> {
         check_replica(&self.replica)?;
         if self.changes.len() > PUSH_CHANGES_MAX {
@@ -166,14 +168,15 @@ pub struct Refusal {
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct PushReply {
-    /// The changes up to this number are merged or refused.
+    /// The change number up to which the server has merged or refused all of the replica's changes.
     pub applied: u64,
     /// All refusals that the replica has not confirmed.
     pub refused: Vec<Refusal>,
-    /// The server holds the changes of an unfinished transaction up to this number. They have had no effect yet.
+    /// The number of the last change that the server has stored of an incomplete transaction, if any. These changes have
+    /// not been applied yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<u64>,
-    /// The server's clock.
+    /// The server's current time, in microseconds.
     pub time_us: u64,
 }
 
@@ -182,7 +185,7 @@ pub struct PushReply {
 #[serde(deny_unknown_fields)]
 pub struct Subscription {
     pub table: String,
-    /// A SQL condition, in which `$1`, `$2`, … are `params`.
+    /// A SQL condition that selects the rows to replicate. `params` supplies the values of `$1`, `$2` and so on.
     #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -203,8 +206,8 @@ pub struct PullTable {
     pub params: Vec<Value>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub columns: Option<Vec<String>>,
-    /// The digest of each bucket of keys, see [`crate::digest`]. Empty if the replica has no rows, or if the request has a
-    /// position.
+    /// The digest of the replica's rows in each hash bucket; see [`crate::digest`]. Empty if the replica has no rows, or if
+    /// the request has a `position` instead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub digests: Vec<u64>,
 }
@@ -216,7 +219,8 @@ pub struct PullRequest {
     /// The id of this request, which the reply repeats.
     #[serde(default)]
     pub request: u64,
-    /// The `applied` number of the last reply. If the server's number differs, the server has something new to report.
+    /// The value of `applied` in the last reply that the replica received. If the server has processed more of the
+    /// replica's changes since, it has something new to report.
     #[serde(default)]
     pub applied: u64,
     /// How long the server waits for changes before it replies, in milliseconds.
@@ -282,8 +286,8 @@ pub struct Row {
     pub key: Object,
     /// The row's column values, including the key columns.
     pub values: Object,
-    /// The row's version. It grows with each write, and is never below the time of any write. 0 if the row has not been
-    /// written since sync was enabled.
+    /// The row's version. It increases with each write, and is at least the timestamp of every write. It is 0 if the row
+    /// has not been written since sync was enabled.
     pub version: u64,
     pub hash: u64,
 }
@@ -294,7 +298,7 @@ pub struct Row {
 pub struct Difference {
     pub table: String,
     pub schema: Schema,
-    /// Buckets whose rows are all discarded.
+    /// The hash buckets in which the replica must discard all its rows.
     pub cleared: Vec<usize>,
     pub removed: Vec<Object>,
     pub rows: Vec<Row>,
@@ -314,7 +318,7 @@ pub struct PullReply {
     /// then carries nothing else.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<String>,
-    /// The rows include the replica's changes up to this number, and no later ones.
+    /// The number of the replica's last change that is reflected in the returned rows. Later changes are not reflected.
     pub applied: u64,
     pub refused: Vec<Refusal>,
     pub time_us: u64,
@@ -345,8 +349,8 @@ pub fn is_too_deep(value: &Value) -> bool {
     exceeds(value, VALUE_DEPTH_MAX)
 }
 
-/// The only key of a wrapper object, which replaces a value that a message cannot carry unchanged. The key's value is the
-/// original JSON as a string.
+/// The key of the wrapper object `{"$json": "…"}`. The wrapper replaces a value that a message cannot carry unchanged, and
+/// holds that value's JSON as a string.
 pub const WRAPPED: &str = "$json";
 
 /// Returns the JSON text inside a [`WRAPPED`] object, or `None` for any other value.
@@ -364,8 +368,8 @@ pub(crate) fn size(value: &Value) -> usize {
     }
 }
 
-/// Collects the items with `extend`. `collect` into a B-tree would link a sort for each type, and make the WebAssembly
-/// module larger.
+/// Collects the items using `extend`. Using `collect` for a B-tree would pull in sorting code for each item type, and
+/// enlarge the WebAssembly module.
 pub(crate) fn gathered<C: Default + Extend<T>, T>(items: impl IntoIterator<Item = T>) -> C {
     let mut all = C::default();
     all.extend(items);
@@ -377,7 +381,7 @@ pub fn to_json(message: &impl Serialize) -> String {
     serde_json::to_string(message).expect("all maps have strings as keys")
 }
 
-/// The text that identifies a key: its JSON, with the members in the order of their names.
+/// Returns the canonical text of a primary key: its JSON, with the members sorted by name.
 pub fn key_text(key: &Object) -> String {
     match key.len() {
         1 => to_json(key),

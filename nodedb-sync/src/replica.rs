@@ -49,7 +49,8 @@ pub struct Write {
     pub trigger: Option<Trigger>,
 }
 
-/// A change that was rolled back because its transaction was refused. `refusal` carries this change's own number.
+/// A change that was rolled back because its transaction was refused. The number in `refusal` is that of this change, not
+/// that of the transaction.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Refused {
     pub change: Change,
@@ -61,7 +62,7 @@ pub struct Refused {
 pub struct Effects {
     /// The records to store, as name and contents, in this order. `None` as contents deletes the record.
     pub records: Vec<(String, Option<String>)>,
-    /// The tables and keys of the rows that may look different now.
+    /// The rows whose visible contents may have changed, each as a table name and a key.
     pub changed: Vec<(String, Object)>,
     pub refused: Vec<Refused>,
 }
@@ -156,7 +157,8 @@ impl Replica {
         Ok(replica)
     }
 
-    /// Reads all stored records, in any order. Fails with XX001 if they are damaged or of a newer format.
+    /// Restores a replica from all its stored records, given in any order. Fails with XX001 if they are damaged or of a
+    /// newer format.
     pub fn load(records: impl IntoIterator<Item = (String, String)>) -> Result<Replica, Error> {
         let damaged = || {
             Error::new(
@@ -268,8 +270,8 @@ impl Replica {
         self.tables.get(table)?.schema.as_ref()
     }
 
-    /// Sets a subscribed table's schema ahead of a pull, so that the replica knows the counter columns. Until then, setting
-    /// a counter overwrites its value.
+    /// Sets a subscribed table's schema before its first pull, so that the replica knows which columns are counters.
+    /// Without a schema, a write to a counter overwrites the value instead of adding to it.
     pub fn set_schema(&mut self, name: &str, schema: Schema) {
         if let Some(table) = self
             .tables
@@ -341,7 +343,7 @@ impl Replica {
         self.view(table, &key_text(key))
     }
 
-    /// All rows of a table with their pending changes, in the order of their key texts.
+    /// Returns all rows of a table with their pending changes applied, sorted by the text form of their keys.
     pub fn rows(&self, table: &str) -> Vec<Object> {
         let copied = self
             .tables
@@ -376,8 +378,9 @@ impl Replica {
         self.write_all([(write, now_us)])
     }
 
-    /// Performs the writes of one transaction, each with its own time, and returns the number of the last change. They are
-    /// atomic, both here and on the server (W4). An update that sets a counter adds the difference.
+    /// Performs the writes of one transaction, and returns the number of the last change. Each write comes with its time in
+    /// microseconds. The transaction is atomic, both in the replica and on the server (W4). An update that sets a counter
+    /// column is recorded as the difference from the old value.
     ///
     /// Fails with 42P01 for a table without a subscription, 23505 for an insert of an existing key, P0002 for an update or
     /// delete of a missing key, 54000 for a change beyond the limits, and 22023 for a malformed change.
@@ -523,8 +526,8 @@ impl Replica {
         Some(change)
     }
 
-    /// Builds the next push from the oldest changes that the server has neither acknowledged nor stored. `None` if there
-    /// are no such changes.
+    /// Builds the next push from the oldest unacknowledged changes. It skips changes that the server already holds for an
+    /// unfinished transaction. `None` if there is nothing to send.
     pub fn push_request(&self) -> Option<PushRequest> {
         let from = |number: u64| self.pending.range(number + 1..).map(|(_, change)| change);
         let oldest = from(self.head.acknowledged).next()?;
@@ -567,9 +570,9 @@ impl Replica {
         }
     }
 
-    /// Rolls back the unacknowledged changes below the server's `applied`, if `applied` is not the number of a pending
-    /// change. In that case another copy of this replica has pushed, and the server would skip these changes whether it has
-    /// them or not (W4).
+    /// Rolls back changes that the server would skip because another copy of this replica has pushed (W4). `applied` is the
+    /// number of the last change that the server has processed. If no pending change has that number, the unacknowledged
+    /// changes below it are rolled back.
     pub fn refuse_overtaken(&mut self, applied: u64) {
         if applied <= self.head.acknowledged || self.pending.contains_key(&applied) {
             return;

@@ -19,12 +19,13 @@ pub fn by_level<T>(quick: T, full: T) -> T {
     if is_full() { full } else { quick }
 }
 
-/// The number of random cases to run: `full`, or an eighth of it at the quick level.
+/// Returns the number of random test cases to run: `full` at the full test level, and an eighth of `full` at the quick
+/// level.
 pub fn cases(full: u32) -> u32 {
     by_level(full.div_ceil(8), full)
 }
 
-/// The numbers of cores that a slow test repeats its work on.
+/// Returns the core counts with which a slow test is run, once for each count.
 pub fn core_counts() -> Vec<u16> {
     by_level(vec![2], vec![1, 2, 4])
 }

@@ -276,7 +276,8 @@ impl Access {
         access
     }
 
-    /// The grants for the whole object, with the implicit ones.
+    /// Returns the grants on the whole object. Before the first `GRANT` or `REVOKE`, these are the default grants for its
+    /// kind.
     pub fn whole(&self, kind: ObjectKind) -> Vec<Grant> {
         if let Some(whole) = &self.whole {
             return whole.clone();
@@ -423,7 +424,7 @@ impl Authority {
         }
     }
 
-    /// Whether it has the rights of a role.
+    /// Whether this authority has the rights of `role`.
     pub fn has_role(&self, role: RoleId) -> bool {
         self.roles.binary_search(&role).is_ok()
     }
@@ -492,7 +493,7 @@ pub struct Policy {
     pub check: Option<Condition>,
 }
 
-/// The condition of a row policy. Its meaning does not depend on the reader, and does not change when columns are added to
+/// The condition of a row policy. It is stored so that it means the same in every session, even after columns are added to
 /// other tables.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Condition {
@@ -514,7 +515,7 @@ impl Condition {
 }
 
 impl Policy {
-    /// Whether it applies to one of the roles of an authority.
+    /// Whether the policy applies to any of the roles of `who`.
     pub fn is_for(&self, who: &Authority) -> bool {
         self.roles.iter().any(|role| who.has_role(*role))
     }

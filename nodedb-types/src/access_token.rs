@@ -25,14 +25,14 @@ pub struct AccessToken {
     pub name: String,
     /// SHA-256 of the token's text.
     pub hash: [u8; 32],
-    /// When it was made, microseconds since 1970.
+    /// The time at which the token was created, in microseconds since 1970.
     pub created: i64,
     /// The time at which the token expires, in microseconds since 1970.
     pub valid_until: i64,
 }
 
 impl AccessToken {
-    /// Whether `hash` is that of this token, and it is still valid.
+    /// Whether `hash` matches this token's hash and the token has not expired at `now_us`.
     pub fn fits(&self, hash: &[u8; 32], now_us: i64) -> bool {
         is_same(&self.hash, hash) && now_us < self.valid_until
     }
@@ -48,7 +48,7 @@ pub fn new_text(role: RoleId, secret: [u8; SECRET_BYTES]) -> String {
     text
 }
 
-/// The role that a token names; `None` for a text that is no token.
+/// Returns the role id that is embedded in an access token. `None` if the text is not a token.
 pub fn role_of(text: &str) -> Option<RoleId> {
     let (role, secret) = text.strip_prefix(PREFIX)?.split_once('_')?;
     let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');

@@ -48,7 +48,7 @@ pub use builder::BatchBuilder;
 pub use portable::{portable, portable_type, portable_value};
 pub use read::{bytes, text, value_at};
 
-/// Key of the field metadata that carries a type's spelling.
+/// The key under which an Arrow field's metadata stores the name of its SQL type.
 pub const TYPE_KEY: &str = "nodedb.type";
 
 /// The Arrow type of an open numeric, which is a `numeric` without a fixed precision and scale.

@@ -28,23 +28,25 @@ const ALLOCATED_BYTES_PER_UNIT: isize = 256;
 /// Memory that a scope may hold without a review.
 const UNREVIEWED_BYTES: usize = 1 << 20;
 
-/// The work and memory that a scope requests from its [`Governor`] in order to continue.
+/// The work and memory that a running computation (a [`scope`]) requests from its [`Governor`] in order to continue.
 #[derive(Clone, Copy, Debug)]
 pub struct Demand {
-    /// The scope is an [`attempt`].
+    /// Whether the computation runs as an [`attempt`], which may be abandoned and repeated on another thread.
     pub is_attempt: bool,
-    /// The units of work that the scope is about to do before its next review.
+    /// The units of work that the computation will do before the governor checks it again.
     pub units: usize,
     /// The bytes of memory that the scope holds or is about to allocate.
     pub bytes: usize,
 }
 
-/// Decides whether the scopes of one thread may continue.
+/// Enforces the time, memory and cancellation limits of one thread. It decides at intervals whether the running computation
+/// (a [`scope`]) may continue.
 pub trait Governor {
-    /// Returns how many bytes the scope may hold, which is at least `demand.bytes`. An error ends the scope.
+    /// Decides whether a computation may continue. Returns how many bytes it may hold, which is at least `demand.bytes`. An
+    /// error aborts the computation.
     fn review(&self, demand: Demand) -> Result<usize>;
 
-    /// Called when a scope ends that the governor has reviewed.
+    /// Called at the end of each computation that this governor has reviewed.
     fn release(&self);
 }
 
@@ -82,7 +84,7 @@ thread_local! {
 /// The payload of the unwinding. `None`: an attempt was given up.
 struct Interrupt(Option<Failure>);
 
-/// Restores the thread's previous governor when it is dropped.
+/// A guard that restores the thread's previous [`Governor`] on drop.
 pub struct Governed(Option<Rc<dyn Governor>>);
 
 impl Drop for Governed {
@@ -91,7 +93,7 @@ impl Drop for Governed {
     }
 }
 
-/// Makes `governor` review the scopes of the calling thread. A thread without one has no limits.
+/// Installs `governor` to enforce limits on the calling thread's computations. A thread without a governor has no limits.
 #[must_use]
 pub fn govern(governor: Rc<dyn Governor>) -> Governed {
     Governed(GOVERNOR.replace(Some(governor)))
@@ -108,8 +110,8 @@ pub fn attempt<T>(work: impl FnOnce() -> Result<T>) -> Option<Result<T>> {
     run(Mode::Attempt, work)
 }
 
-/// Runs optional work, such as constant folding. Like an [`attempt`], it returns `None` if the work is too expensive, and
-/// the current scope continues. Inside an attempt, the work is part of that attempt.
+/// Runs optional work, such as constant folding. Returns `None` if the work is too expensive, without failing the enclosing
+/// scope. Inside an [`attempt`], the work counts as part of that attempt.
 pub fn optional<T>(work: impl FnOnce() -> T) -> Option<T> {
     if STATE.with(|state| state.mode.get()) != Mode::Scope {
         return Some(work());
@@ -218,7 +220,7 @@ pub fn held() -> usize {
     })
 }
 
-/// Ends the current scope with `failure`, for code that cannot return one.
+/// Aborts the current [`scope`] with `failure`. It is for code that cannot return an error.
 pub fn fail(failure: Failure) {
     if matches!(STATE.with(|s| s.mode.get()), Mode::Scope | Mode::Attempt) {
         interrupt(Some(failure));
@@ -233,7 +235,8 @@ pub fn before_effect() {
     }
 }
 
-/// For the global allocator: the calling thread has allocated `bytes`, or freed them if they are negative.
+/// Records that the calling thread has allocated `bytes`. A negative number records freed memory. The global allocator
+/// calls this.
 pub fn note_allocation(bytes: isize) {
     STATE.with(|state| {
         state.held.set(state.held.get().wrapping_add(bytes));

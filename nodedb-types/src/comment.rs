@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-/// The target of a comment: the object that stores it, or a part of that object.
+/// The target of a `COMMENT ON`: a whole catalog object, or a part of it such as a column.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Described {
     Object,

@@ -20,7 +20,7 @@ pub struct Database {
     pub allows_connections: bool,
     /// The maximum number of concurrent sessions in this database, not counting superusers.
     pub connections_max: Option<u32>,
-    /// Whether the database is a template, which every role that may create databases may copy.
+    /// Whether the database is a template. Any role that may create databases can copy a template.
     pub is_template: bool,
     pub settings: StoredSettings,
 }
@@ -58,7 +58,7 @@ impl Database {
         ]
     }
 
-    /// Whether it is one of [`Database::built_in`], which cannot be dropped or renamed.
+    /// Whether this is a built-in database ([`Database::built_in`]). Built-in databases cannot be dropped or renamed.
     pub fn is_built_in(&self) -> bool {
         self.id.0 < DatabaseId::CREATED_MIN
     }

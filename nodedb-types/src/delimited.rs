@@ -325,8 +325,8 @@ impl Rows {
         self.buffer.extend_from_slice(piece);
     }
 
-    /// The next row, without its line end, for [`Dialect::fields`]; `None` when more text is needed.
-    /// 22P04 for a text that is not in the format.
+    /// Returns the next row without its line ending, ready for [`Dialect::fields`]. `None` if more input is needed. Fails
+    /// with 22P04 for malformed text.
     pub fn next_row(&mut self) -> Result<Option<&[u8]>> {
         self.row(false)
     }

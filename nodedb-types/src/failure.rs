@@ -66,7 +66,7 @@ impl Failure {
         }))
     }
 
-    /// Creates an error with an arbitrary SQLSTATE, which clients see. Its [`Failure::code`] is
+    /// Creates an error that clients see with an arbitrary SQLSTATE. Internally its [`Failure::code`] is
     /// [`SqlState::RaiseException`], so the server never mistakes it for a conflict or an internal fault.
     pub fn raised(sqlstate: &str, message: impl Into<String>) -> Failure {
         let mut failure = Failure::new(SqlState::RaiseException, message);

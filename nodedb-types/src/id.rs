@@ -52,7 +52,7 @@ impl CollectionId {
     /// Ids below this belong to system collections with compiled-in schemas.
     pub const FIRST_USER: CollectionId = CollectionId(1024);
 
-    /// True for collections of the catalog, which emit no events.
+    /// Whether this is a system collection of the catalog. System collections emit no write events.
     pub fn is_system(self) -> bool {
         self < Self::FIRST_USER
     }
@@ -85,7 +85,7 @@ impl NamespaceId {
     pub const MADE_MAX: u32 = 1 << 18;
     /// The schema `public`.
     pub const PUBLIC: NamespaceId = NamespaceId(0);
-    /// The id under which the database's own row is stored among the catalog rows of its schemas.
+    /// A pseudo schema id. The catalog stores the database's own row under it, next to the rows that describe schemas.
     pub const DATABASE: NamespaceId = NamespaceId(u32::MAX);
 }
 
@@ -93,7 +93,7 @@ impl ShardId {
     /// The shard that holds the catalog.
     pub const CATALOG: ShardId = ShardId(0);
 
-    /// The core that owns this shard in a run with `cores` cores.
+    /// Returns the core that owns this shard when the node runs with `cores` cores.
     pub fn core(self, cores: u16) -> CoreId {
         CoreId(self.0 % cores)
     }
@@ -126,8 +126,8 @@ impl CommitTs {
         self.0 >> 16
     }
 
-    /// The time of this timestamp in microseconds since the Unix epoch. Its low 16 bits count as a fraction of a
-    /// millisecond.
+    /// Converts the commit timestamp to microseconds since the Unix epoch. The timestamp's low 16 bits are read as a
+    /// fraction of a millisecond.
     pub fn unix_us(self) -> i64 {
         (self.unix_ms() * 1000 + (((self.0 & 0xffff) * 1000) >> 16)) as i64
     }

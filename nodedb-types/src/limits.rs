@@ -1,6 +1,6 @@
 //! Every bound of the server in one place, each with its reason (B1).
 
-/// Fewest shards of a data directory: enough to spread over the cores of a laptop.
+/// The minimum number of shards in a data directory. It is enough to use all cores of a laptop.
 pub const SHARDS_MIN: u16 = 4;
 /// The maximum number of shards. Each step of a schema change writes a record per shard, which must stay cheap.
 pub const SHARDS_MAX: u16 = 256;
@@ -8,50 +8,54 @@ pub const SHARDS_MAX: u16 = 256;
 /// The maximum size of a row that is stored in one piece, in bytes. The row and its before image fit one WAL frame. The
 /// longest values of a larger row are stored out of line.
 pub const ROW_BYTES_MAX: usize = 480 << 10;
-/// The bytes that the current version of a system-versioned row must leave free below [`ROW_BYTES_MAX`]. The row grows when
-/// the version ends: it gains a role name and any columns that were added meanwhile.
+/// The space in bytes that the current version of a system-versioned row must leave free below [`ROW_BYTES_MAX`]. When an
+/// update or delete ends the version, it grows by a role name and by any columns that were added meanwhile.
 pub const VERSION_END_BYTES: usize = 1 << 10;
-/// Largest stored value, bytes. A statement that reads or writes it holds a few copies in memory.
+/// The maximum size of a stored value, in bytes. A statement that reads or writes a value holds a few copies of it in
+/// memory.
 pub const VALUE_BYTES_MAX: usize = 64 << 20;
-/// Largest row with its out-of-line values, bytes.
+/// The maximum size of a row including its out-of-line values, in bytes.
 pub const LARGE_ROW_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + ROW_BYTES_MAX;
-/// The maximum bytes of large rows, including before images, that one transaction logs on one core. The limit exists
-/// because the transaction's outcome record lists each of their frames. It applies separately to each chunk of a bulk load.
+/// The maximum total size in bytes of the large rows, with their before images, that one transaction logs on one core. The
+/// limit exists because the transaction's outcome record lists every WAL frame of these rows. In a bulk load it applies to
+/// each chunk separately.
 pub const LARGE_COMMIT_BYTES_MAX: u64 = 2 << 30;
-/// How long the read of an out-of-line value waits for spare memory beyond the value's own size, in milliseconds. Earlier
-/// values of the statement may still be on their way to the client.
+/// How long the read of an out-of-line value waits for memory headroom in addition to the value's size, in milliseconds.
+/// Earlier values may still occupy memory while they are sent to the client.
 pub const LARGE_READ_SPARE_WAIT_MS: u64 = 2_000;
 /// How long the read of an out-of-line value waits for enough memory to hold the value, in milliseconds. Then it fails
 /// with 53200.
 pub const LARGE_READ_WAIT_MS_MAX: u64 = 10_000;
-/// Largest default that `ADD COLUMN` gives to existing rows without rewriting them, bytes. A rewrite checks that each
-/// row stays within [`ROW_BYTES_MAX`]; small defaults skip it, so that adding a column takes constant time.
+/// The maximum size in bytes of a default that `ADD COLUMN` applies to existing rows in constant time. A larger default
+/// causes a table rewrite, which checks that each row stays within [`ROW_BYTES_MAX`].
 pub const ADDED_DEFAULT_BYTES_MAX: usize = 256;
-/// Largest reply frame, bytes, unless it holds a single row.
+/// The maximum size of a frame in a core's reply stream, in bytes. A frame that holds a single row may be larger.
 pub const FRAME_BYTES_MAX: usize = 256 << 10;
-/// Largest WAL frame, bytes: the records of one statement for one core.
+/// The maximum size of a WAL frame, in bytes. A frame holds the records of one statement for one core.
 pub const WAL_FRAME_BYTES_MAX: usize = 1 << 20;
 /// The capacity, in messages, of a ring between a core and the Raft thread. When it is full, the sender waits.
 pub const REPLICA_RING: usize = 4096;
-/// Bytes of records that a core of a cluster node has proposed or received and not yet applied. Beyond that it waits.
+/// The maximum size in bytes of the replicated records that a core has proposed or received but not yet applied. At the
+/// limit, the core waits before it takes more.
 pub const REPLICA_UNAPPLIED_BYTES_MAX: usize = 8 << 20;
-/// The maximum size of a WAL segment, in bytes. Segments are small because a core keeps two after a checkpoint. Each
-/// segment costs two syncs and a write of its size in zeros.
+/// The maximum size of a WAL segment, in bytes. Segments are small because a core keeps two of them after a checkpoint.
+/// Creating a segment costs two syncs and filling it with zeros.
 pub const WAL_SEGMENT_BYTES_MAX: u32 = 4 << 20;
-/// Largest chunk of staged rows, bytes.
+/// The maximum size in bytes of one chunk of uncommitted (staged) rows that is sent to a core.
 pub const STAGE_CHUNK_BYTES_MAX: usize = 1 << 20;
-/// The bytes of rows that a `COPY` buffers before it writes any. A smaller `COPY` is written in one turn of one core, or is
-/// staged all at once.
+/// The size in bytes up to which a `COPY` buffers its rows before it writes any. A smaller `COPY` is written all at once:
+/// in one turn of one core, or by staging all its rows together.
 pub const LOAD_BYTES_MIN: usize = 512 << 10;
-/// The bytes of rows of a bulk load that a core logs as one chunk. Applying a chunk takes about 20 ms, during which other
-/// commits wait.
+/// The size in bytes of the chunks in which a core logs the rows of a bulk load. Applying a chunk takes about 20 ms, during
+/// which other commits wait.
 pub const LOAD_CHUNK_BYTES_MIN: usize = 2 << 20;
 /// The maximum number of bulk-load chunks in one transaction. The commit decisions for all of them must fit one WAL frame.
 pub const LOAD_CHUNKS_MAX: usize = 16 << 10;
-/// The maximum bytes of one table's time-series points that are merged in memory before they are written. A typical request
-/// fits.
+/// The maximum size in bytes of the time-series points that are buffered for one table, so that duplicates are merged
+/// before they are written. A typical request fits.
 pub const MERGED_POINTS_BYTES_MAX: usize = 8 << 20;
-/// How long the deletion of expired rows waits for a lock, milliseconds: other rows and tables wait meanwhile.
+/// How long the deletion of expired rows waits for a lock, in milliseconds. The wait delays the cleanup of other rows and
+/// tables.
 pub const RETENTION_LOCK_WAIT_MS: u64 = 50;
 /// The number of failed deletions of expired rows after which the retention job moves on to the next table.
 pub const RETENTION_FAILURES_MAX: u32 = 32;
@@ -66,16 +70,18 @@ pub const KEY_BYTES_MAX: usize = 1024;
 pub const CHARACTERS_MAX: u32 = 10_485_760;
 /// The maximum number of dimensions of a vector. It keeps the row under [`ROW_BYTES_MAX`].
 pub const VECTOR_DIMENSIONS_MAX: usize = 16_000;
-/// Most dimensions of a `sparsevec`, as in pgvector. At most [`VECTOR_DIMENSIONS_MAX`] of its elements are not zero.
+/// The maximum number of dimensions of a `sparsevec`, as in pgvector. At most [`VECTOR_DIMENSIONS_MAX`] of its elements may
+/// be non-zero.
 pub const SPARSE_DIMENSIONS_MAX: u32 = 1_000_000_000;
 /// Longest bit string: the longest `BIT(n)` of PostgreSQL.
 pub const BITS_MAX: u32 = 83_886_080;
-/// Most rows that a search of a vector graph is asked for. A larger `LIMIT` is answered exactly.
+/// The largest `LIMIT` for which a vector search uses the approximate graph index. A larger `LIMIT` gets an exact search.
 pub const VECTOR_WALK_ROWS_MAX: u64 = 1000;
-/// The maximum number of nodes that one search of a vector graph visits, which bounds its memory. Beyond it the search
-/// falls back to a scan.
+/// The maximum number of graph nodes that one search of a vector index visits, which bounds its memory. A search that needs
+/// more falls back to a scan.
 pub const VECTOR_WALK_VISITS_MAX: u64 = 100_000;
-/// The maximum number of kinds of vector query for which a node tracks the recall. The least recently used kind is evicted.
+/// The maximum number of kinds of vector query for which a node tracks the recall. A kind is a combination of index, result
+/// size and filter. The least recently used kind is evicted.
 pub const VECTOR_RECALL_KINDS_MAX: usize = 1024;
 /// The maximum nesting depth of geometry collections. It bounds the recursion of the code that reads them.
 pub const GEOMETRY_DEPTH_MAX: usize = 64;
@@ -91,32 +97,33 @@ pub const LEXEME_POSITIONS_MAX: usize = 256;
 pub const TSQUERY_DEPTH_MAX: usize = 4096;
 /// The maximum depth of a `jsonpath` tree, which is read recursively. Each step of the path is one level.
 pub const JSONPATH_DEPTH_MAX: usize = 1024;
-/// The largest value from which a `gin` index extracts keys in one turn: this many lexemes, or this many bytes of a text, a
-/// document or an array. A row with a larger value is a candidate in every search.
+/// The maximum size of a value from which a `gin` index extracts keys in one turn. It counts lexemes for a `tsvector`, and
+/// bytes for a text, a document or an array. A row with a larger value is a candidate in every search.
 pub const INVERTED_LEXEMES_MAX: usize = 2048;
 pub const INVERTED_BYTES_MAX: usize = 8 << 10;
 /// The maximum number of keys that one condition looks up in a `gin` index. Further keys are checked against the row
 /// itself.
 pub const INVERTED_LOOKUPS_MAX: usize = 128;
-/// Most columns of a collection: PostgreSQL's figure.
+/// The maximum number of columns in a collection, as in PostgreSQL.
 pub const COLUMNS_MAX: usize = 1600;
-/// Most entries of a select list: PostgreSQL's figure. `*` can double them in each subquery.
+/// The maximum number of entries in a select list, as in PostgreSQL. With `*`, each level of subqueries can double their
+/// number.
 pub const SELECT_LIST_MAX: usize = 1664;
 /// The maximum nesting depth of rows and arrays in a value. Values are read recursively, and each level doubles the quotes
 /// in the text form.
 pub const ROW_DEPTH_MAX: usize = 16;
-/// Most labels of an enum: all of them are in one row of the catalog.
+/// The maximum number of labels of an enum. All labels must fit one catalog row.
 pub const ENUM_LABELS_MAX: usize = 4096;
-/// The bytes of new row type and enum definitions after which their registry is swept. Unused definitions take up to about
-/// twice this much.
+/// The type registry removes unused row type and enum definitions each time this many bytes of new ones were registered.
+/// Unused definitions take up to about twice this much.
 pub const TYPE_SWEEP_BYTES: usize = 2 << 20;
-/// Longest name, bytes: PostgreSQL's figure.
+/// The maximum length of a name in bytes, as in PostgreSQL.
 pub const NAME_BYTES_MAX: usize = 63;
 /// The maximum number of access tokens of a role. They are stored in the role's catalog row, and a login compares all of
 /// them.
 pub const ACCESS_TOKENS_MAX: usize = 100;
 
-/// Longest statement, bytes.
+/// The maximum length of a statement's text, in bytes.
 pub const STATEMENT_TEXT_BYTES_MAX: usize = 16 << 20;
 /// Deepest nesting of parentheses and the like in a statement.
 pub const STATEMENT_DEPTH_MAX: usize = 256;
@@ -125,25 +132,26 @@ pub const STATEMENT_TERMS_MAX: usize = 10_000;
 /// The maximum number of expressions that binding a statement may produce, in addition to one for each byte of its text.
 /// Views and some constructs duplicate their parts, and nested duplication grows exponentially.
 pub const STATEMENT_EXPANSION_MAX: usize = 250_000;
-/// Most grouping sets of one query: PostgreSQL's figure.
+/// The maximum number of grouping sets in one query, as in PostgreSQL.
 pub const GROUPING_SETS_MAX: usize = 4096;
-/// Most grouping sets that the cores compute. Each has a hash table on each core. More are computed from the rows.
+/// The maximum number of grouping sets for which aggregation is pushed down to the cores. Each set needs a hash table on
+/// each core. With more sets, the executor aggregates the rows itself.
 pub const CORE_GROUPING_SETS_MAX: usize = 64;
 /// The maximum number of facets in one query. Each takes two grouping keys, and the executor supports at most 64 keys.
 pub const FACETS_MAX: usize = 30;
 /// The maximum number of rankings that `rrf` fuses. Each ranking is a query on all cores.
 pub const RANKINGS_MAX: usize = 16;
-/// Most conditions that `EXPLAIN WHY` tests. Each is two reads of the row.
+/// The maximum number of conditions that `EXPLAIN WHY` tests. Each test reads the row twice.
 pub const EXPLAINED_CONDITIONS_MAX: usize = 200;
-/// Most crossings of segments in one overlay of polygons or one buffer. The library keeps a node for each and cannot
-/// be interrupted.
+/// The maximum number of segment crossings in one polygon overlay or one buffer operation. The geometry library keeps a
+/// node in memory for each crossing, and cannot be interrupted.
 pub const GEOMETRY_CROSSINGS_MAX: usize = 1 << 17;
 /// The maximum number of segments in one polygon overlay or one buffer operation.
 pub const GEOMETRY_SEGMENTS_MAX: usize = 1 << 19;
 /// The maximum number of segment pairs with overlapping bounding boxes in one polygon overlay or one buffer operation. The
 /// geometry library may test each pair.
 pub const GEOMETRY_PAIRS_MAX: usize = 1 << 23;
-/// Most cells that one call of an H3 function gives. They are in memory together.
+/// The maximum number of cells that one call of an H3 function returns. All of them are held in memory at once.
 pub const H3_CELLS_MAX: usize = 1 << 20;
 /// Most parameters of a statement: the protocol counts them in 16 bits.
 pub const PARAMETERS_MAX: usize = 65_535;
@@ -158,10 +166,11 @@ pub const MESSAGE_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + (1 << 20);
 pub const REQUEST_RING: usize = 1024;
 /// The credits of a reply stream: the number of frames that a core may send ahead of the reader.
 pub const REPLY_CREDITS: usize = 8;
-/// The maximum number of reply streams that one worker has open. Each is in the doorbell ring at most once.
+/// The maximum number of reply streams that one worker has open. Each stream takes at most one slot in the worker's wake-up
+/// ring (its doorbell).
 pub const STREAMS_PER_WORKER_MAX: usize = 16_384;
-/// The maximum number of open scans of non-superuser roles on one core. It leaves a worker enough other streams for one
-/// request of each connection.
+/// The maximum number of scans that non-superuser roles may have open on one core. The limit leaves each worker enough
+/// reply streams for one request per connection.
 pub const SCANS_PER_CORE_MAX: usize = 6144;
 const _: () = assert!(SCANS_PER_CORE_MAX + CONNECTIONS_MAX < STREAMS_PER_WORKER_MAX);
 /// The minimum memory that a core has for open scans and their unread rows, in bytes.
@@ -170,27 +179,29 @@ pub const REPLY_MEMORY_BYTES_MIN: usize = 64 << 20;
 pub const EVENT_RING: usize = 4096;
 /// The maximum number of logged-in connections over all protocols. The same limit applies to sessions.
 pub const CONNECTIONS_MAX: usize = 10_000;
-/// The maximum number of connections that have not logged in yet. A further connection evicts the oldest one from the
-/// address that has the most.
+/// The maximum number of connections that have not logged in yet. At the limit, a new connection evicts the oldest one of
+/// the client address with the most such connections.
 pub const OPENINGS_MAX: usize = 1024;
-/// The minimum limit on connections that have not logged in yet, for a node with little memory. A pool of clients can still
-/// connect at once.
+/// The number of connections without a login that even a node with little memory allows. It is enough for a client pool to
+/// open all its connections at once.
 pub const OPENINGS_MIN: usize = 128;
-/// The memory that a connection may hold before its login, in bytes. All these connections together get as much memory as
-/// the statements.
+/// The memory that a connection may hold before its login, in bytes. Together, such connections may use as much as the
+/// node's statement memory.
 pub const OPENING_BYTES: usize = 2 * HTTP_HEAD_BYTES_MAX;
-/// Longest head of an HTTP request, bytes. It is read before the login. A longer one gets the status 431.
+/// The maximum size of the request line and headers of an HTTP request, in bytes. They are read before the login. A larger
+/// request gets the status 431.
 pub const HTTP_HEAD_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of file descriptors that are reserved for the store: several for each shard.
 pub const DESCRIPTOR_RESERVE_MAX: usize = 8 * SHARDS_MAX as usize;
 /// The maximum number of concurrent password checks for clients that send their password. Further logins wait.
 pub const PASSWORD_CHECKS_MAX: usize = 4;
-/// The capacity of each shared resource, divided by this, is reserved for superusers.
+/// One part in this many of each shared resource is reserved for superusers.
 pub const SUPERUSER_SHARE: usize = 16;
-/// A role may hold at most this many times the amount of a shared resource that remains free. After the reserve for
-/// superusers, a single role can get three quarters of the capacity.
+/// The fair-share factor for shared resources: a role may hold at most this many times as much as remains free. With the
+/// superusers' reserve taken out, a single role can get three quarters of the capacity.
 pub const SHARE_OF_FREE_MAX: usize = 4;
-/// The catalog definitions of all non-superuser roles may take at most the node's statement memory divided by this.
+/// Limits the memory for the catalog definitions of all non-superuser roles. The limit is the node's statement memory
+/// divided by this number.
 pub const CATALOG_SHARE_OF_NODE: usize = 2;
 /// The fixed memory charged for each catalog definition, in bytes, in addition to its stored row. It covers map entries and
 /// state on the cores.
@@ -198,10 +209,12 @@ pub const DEFINITION_BYTES_MIN: usize = 2 << 10;
 /// The factor by which a definition's stored size is multiplied when its memory is charged. The decoded form is larger, and
 /// older snapshots hold older versions.
 pub const DEFINITION_COPIES: usize = 2;
-/// The maximum stored size of the definition of a table, an index or another object, in bytes. The rest of its row is
-/// headroom for restoring a dump, which spells out default names and gets other ids.
+/// The maximum stored size of the definition of a table, an index or another object, in bytes. It leaves headroom in the
+/// catalog row, because a definition can grow when it is restored from a dump: default names are spelled out, and ids
+/// change.
 pub const DEFINITION_BYTES_MAX: usize = ROW_BYTES_MAX - (16 << 10);
-/// Longest `search_path`, bytes. Each of its names takes much more memory than text, and plans keep their path.
+/// The maximum length of `search_path`, in bytes. Its names take much more memory once they are parsed, and each plan keeps
+/// its path.
 pub const SEARCH_PATH_BYTES_MAX: usize = 16 << 10;
 /// The maximum number of open transactions that span several HTTP requests. Each holds a session whose client may be gone.
 pub const HTTP_TRANSACTIONS_MAX: usize = 1000;
@@ -212,36 +225,37 @@ pub const REPLY_KEY_BYTES_MAX: usize = 255;
 /// The maximum number of prepared statements and portals together in one session.
 pub const PREPARED_PER_SESSION_MAX: usize = 10_000;
 
-/// Between statements, all sessions together may keep at most the node's statement memory divided by this. The rest stays
-/// available to running statements.
+/// Limits the memory that all sessions together keep between statements. The limit is the node's statement memory divided
+/// by this number. The rest stays available to running statements.
 pub const KEPT_SHARE_OF_NODE: usize = 2;
-/// Between statements, one session may keep at most the node's statement memory divided by this. So a few sessions cannot
-/// use up what all share.
+/// Limits the memory that one session keeps between statements, so that a few sessions cannot use up the shared pool. The
+/// limit is the node's statement memory divided by this number.
 pub const KEPT_SHARE_OF_SESSION: usize = 8;
-/// Prepared statements cache their trees only while the memory that sessions keep between statements is below its limits
-/// (per session and per node) divided by this. The rest is for state that cannot be rebuilt: statement texts, portals,
-/// cursor rows and savepoints.
+/// Limits the caching of prepared statements' trees. Sessions and the node each have a limit on memory kept between
+/// statements; trees are cached only while usage is below those limits divided by this number. The rest is for state that
+/// cannot be rebuilt: statement texts, portals, cursor rows and savepoints.
 pub const KEPT_SHARE_OF_TREES: usize = 2;
 /// The maximum bytes of padded `CHAR(n)` values in one batch of a result, unless a single row has more.
 pub const PADDED_BATCH_BYTES_MAX: usize = 1 << 20;
-/// The maximum memory in which `COPY … TO` sorts a table, in bytes. If the table turns out to be larger, this much of it is
-/// read twice.
+/// The maximum memory in which `COPY … TO` sorts a table, in bytes. If the table turns out to be larger, the rows read up
+/// to then are discarded, and the table is read again and sent unsorted.
 pub const SORTED_EXPORT_BYTES_MAX: usize = 32 << 20;
-/// `COPY … TO` sorts a table in at most the statement's memory limit divided by this.
+/// Limits the memory in which `COPY … TO` sorts a table. The limit is the statement's memory limit divided by this number.
 pub const SORTED_EXPORT_SHARE: usize = 8;
-/// The open cursors and suspended portals of one session may hold at most the node's statement memory divided by this while
-/// they run.
+/// Limits the memory that the open cursors and suspended portals of one session hold while they run. The limit is the
+/// node's statement memory divided by this number.
 pub const CURSOR_SHARE_OF_SESSION: usize = 2;
-/// The maximum number of cursors without `HOLD` and suspended portals in one session. Each may occupy an executor thread.
+/// The maximum combined number of suspended portals and non-`HOLD` cursors in one session. Each may occupy an executor
+/// thread.
 pub const CURSORS_PER_SESSION_MAX: usize = 256;
 /// The fixed bytes charged for each open cursor or suspended portal, in addition to the memory of its statement.
 pub const PAUSED_QUERY_BYTES: usize = 64 << 10;
-/// The longest payload of a notification, bytes, as in PostgreSQL.
+/// The maximum size of a notification's payload in bytes, as in PostgreSQL.
 pub const NOTIFY_PAYLOAD_BYTES_MAX: usize = 7999;
 /// The maximum bytes of notifications in one transaction. They are kept in memory until it commits. More fail with 54000.
 pub const NOTIFY_TRANSACTION_BYTES_MAX: usize = 32 << 20;
-/// Committed notifications that listeners have not read yet, bytes. Beyond it, the listener with the largest backlog
-/// is disconnected.
+/// The maximum size in bytes of the committed notifications that listeners have not read yet. Beyond it, the listener with
+/// the largest backlog is disconnected.
 pub const NOTIFY_QUEUE_BYTES_MAX: usize = 4 * NOTIFY_TRANSACTION_BYTES_MAX;
 /// The maximum number of channels that one session listens to. More fail with 54000.
 pub const LISTEN_CHANNELS_MAX: usize = 10_000;
@@ -252,7 +266,8 @@ pub const PAUSED_QUERIES_MAX: usize = 8 * CURSORS_PER_SESSION_MAX;
 /// fails with 54001.
 pub const ROUTINE_DEPTH_MAX: usize = 512;
 
-/// Most bytes of notices that wait for a client. Further notices are dropped, and a warning says how many.
+/// The maximum size in bytes of the notices that are queued for a client. Further notices are dropped, and a warning
+/// reports how many.
 pub const NOTICE_BYTES_MAX: usize = 1 << 20;
 
 /// The maximum length of an error's context, in bytes. Lines for the outer routines beyond it are left out.
@@ -271,7 +286,8 @@ pub const ADVISORY_LOCKS_PER_SESSION_MAX: usize = 20_000;
 /// The stack size of a thread that parses, plans or evaluates statements, in bytes. All of these recurse over the
 /// statement. Only pages that are touched take memory.
 pub const STACK_BYTES: usize = 256 << 20;
-/// CPU time after which a worker or a core offloads a computation, nanoseconds: the bound of a turn.
+/// The CPU time in nanoseconds after which a worker or a core offloads a computation to another thread. It equals the
+/// maximum length of a core's turn.
 pub const ATTEMPT_NS_MAX: u64 = TURN_MAX_US * 1000;
 /// An uninterruptible step of more than this many work units is offloaded to another thread before it begins. This is about
 /// one pass over a megabyte.
@@ -287,40 +303,42 @@ pub const OFFLOAD_THREADS_MAX: usize = 32;
 /// with 53300.
 pub const WAITING_JOBS_MAX: usize = CONNECTIONS_MAX;
 
-/// Target of one turn of a core, microseconds of its CPU time (P2).
+/// The CPU time that one turn of a core aims to stay below, in microseconds (P2).
 pub const TURN_TARGET_US: u64 = 500;
-/// Bound of one turn of a core, microseconds of its CPU time (P2).
+/// The maximum CPU time of one turn of a core, in microseconds (P2).
 pub const TURN_MAX_US: u64 = 2_000;
 
-/// The number of row ids in one block of set evaluation, which is one container of a roaring bitmap.
+/// The number of row ids in one block, the unit in which sets of rows are evaluated. A block is one container of a roaring
+/// bitmap.
 pub const BLOCK_IDS: u32 = 65_536;
 /// The number of consecutive row ids in one id range of a collection. Each range belongs to one shard.
 pub const IDS_PER_RANGE: u32 = BLOCK_IDS;
-/// The number of row ids in a chunk. The row locations of a chunk, and its values in an index, are each kept in one array.
+/// The number of row ids in a chunk. One array holds the locations of a chunk's rows, and an index likewise keeps their
+/// values in one array.
 pub const CHUNK_IDS: u32 = 1_024;
 
 /// The maximum number of levels below the root in a fetch of related rows. Each level becomes two levels of subqueries.
 pub const FETCH_DEPTH_MAX: u32 = 8;
 /// The maximum number of relations in one fetch of related rows. Each adds a scan and a join to the plan.
 pub const FETCH_RELATIONS_MAX: usize = 64;
-/// The maximum number of rows that the limits in a fetch request may allow, even if its budget is higher. The related rows
-/// are held in memory.
+/// The maximum number of rows that a fetch of related rows may ask for through its limits. A higher budget in the request
+/// does not raise it, because the rows are held in memory.
 pub const FETCH_ROWS_MAX: u64 = 1_000_000;
 
 /// The maximum number of rows over which a core evaluates an expression in one step.
 pub const EXPRESSION_ROWS_MAX: usize = 256;
 /// The maximum number of attempts of a multi-shard statement that runs into a locked key. Then it fails with 40001.
 pub const STATEMENT_RETRIES_MAX: u32 = 10;
-/// The maximum number of attempts of a schema change whose definitions other transactions keep changing. Then it fails
-/// with 40001. Each retry is a lost race with a commit, so many sessions that rewrite one table need many attempts.
+/// The maximum number of attempts of a schema change before it fails with 40001. It is retried whenever another transaction
+/// commits a change to the same definitions first. The limit is high because many sessions may rewrite one table at once.
 pub const SCHEMA_CHANGE_ATTEMPTS_MAX: u32 = 1000;
 /// The maximum bytes of old row versions that a core keeps for MVCC snapshots. Beyond it the oldest statement fails.
 pub const HISTORY_BYTES_MAX: usize = 256 << 20;
-/// The maximum number of entries, one per table and shard, in the node's list of tables that are set aside as unusable. For
-/// further entries, only the affected shard refuses access.
+/// The capacity of the node's list of tables that are set aside as unusable, with one entry per table and shard. If a table
+/// does not fit the list, only the affected shard refuses access to it.
 pub const SET_ASIDE_LISTED_MAX: usize = 4096;
-/// The minimum size of a core's buffer pool for rows and key pages, in bytes. The pages that the current steps of running
-/// statements read must fit several times.
+/// The minimum size of a core's buffer pool for rows and key pages, in bytes. The pool must hold several times as many
+/// pages as the running statements need at one moment.
 pub const BUFFER_POOL_BYTES_MIN: usize = 16 << 20;
 /// The memory set aside for process overhead that no account is charged with, in bytes: the program, stacks, caches, and
 /// what the allocator keeps.
@@ -335,19 +353,19 @@ pub const TOPIC_PARTITIONS_MAX: u16 = 256;
 /// The maximum bytes of the key and the value of a topic message, which is stored as a row. A larger message fails
 /// with 54000.
 pub const TOPIC_MESSAGE_BYTES_MAX: usize = ROW_BYTES_MAX - 1024;
-/// Messages or events that a consumer group takes at a time without a `LIMIT`.
+/// The number of messages or events that a consumer group reads at a time if there is no `LIMIT`.
 pub const GROUP_BATCH_ROWS: u64 = 100;
-/// Bytes after which a consumer group's batch ends, whatever its `LIMIT`.
+/// The size in bytes at which a consumer group's batch ends, even if its `LIMIT` has not been reached.
 pub const GROUP_BATCH_BYTES: usize = 8 << 20;
-/// The maximum number of schedules of one owner. The same limit applies to consumer groups. Each has state in memory. More
-/// fail with 54000.
+/// The maximum number of schedules that one role may own, and separately of consumer groups. Each keeps state in memory.
+/// Creating more fails with 54000.
 pub const OWNED_CONSUMERS_MAX: usize = 1024;
 /// The maximum number of scheduled jobs that run at a time. Each takes a session. Other runs wait, and may be missed.
 pub const SCHEDULE_RUNS_MAX: usize = 32;
 /// The maximum number of one owner's scheduled jobs that run at a time, so that one role cannot delay the schedules of all
 /// others.
 pub const SCHEDULE_RUNS_OF_OWNER_MAX: usize = 8;
-/// Runs that the history of a schedule keeps by default.
+/// The default number of past runs that a schedule's history keeps.
 pub const SCHEDULE_HISTORY: u32 = 100;
 /// The maximum number of runs that a schedule's history can keep. Finding the oldest runs reads the keys of all of them.
 pub const SCHEDULE_HISTORY_MAX: u32 = 10_000;
@@ -355,10 +373,10 @@ pub const SCHEDULE_HISTORY_MAX: u32 = 10_000;
 pub const SCHEDULE_GRACE_SECONDS: i64 = 60;
 /// The maximum number of tables in one change stream. A read of the stream opens a reader for each.
 pub const STREAM_TABLES_MAX: usize = 32;
-/// Change streams keep this much of the log by default, bytes. Only a superuser may choose more.
+/// The default amount of WAL that is retained for a change stream, in bytes. Only a superuser may choose more.
 pub const STREAM_RETENTION_BYTES: u64 = 1 << 30;
-/// The maximum number of `truncate` and `reset` events that a change stream keeps. The catalog holds a table definition in
-/// memory for each. Events before the oldest of them are not kept.
+/// The maximum number of `truncate` and `reset` events that a change stream keeps. For each, the catalog holds an old table
+/// definition in memory. The stream discards everything before the oldest one that it keeps.
 pub const STREAM_TABLE_EVENTS_MAX: usize = 1024;
 /// The maximum total number of columns in the old table definitions that one change stream keeps. It bounds their memory at
 /// a few megabytes.
@@ -369,7 +387,7 @@ pub const STREAM_READERS_MAX: usize = 1024;
 /// The maximum number of change stream readers that read from the WAL at a time. Each holds a page of it. The others wait
 /// for their turn.
 pub const STREAM_LOG_READERS_MAX: usize = 64;
-/// How long a change stream reader with a stalled client keeps its turn to read the WAL while others wait, in milliseconds.
+/// How long a change stream reader whose client has stalled may keep other readers waiting for the WAL, in milliseconds.
 /// Events that it has read but not sent are read again later.
 pub const STREAM_LOG_STALL_MS_MAX: u64 = 500;
 /// The size of the pages in which the rows of a change stream are prepared for a reader, in stored bytes.
@@ -385,19 +403,20 @@ pub const STREAM_WINDOW_BYTES: usize = 2 << 20;
 pub const STREAM_PENDING_BYTES_MAX: usize = 4 << 20;
 /// The maximum rate at which change streams read the WAL, in bytes per second. They share the disk with writers.
 pub const STREAM_LOG_BYTES_PER_SECOND: u64 = 128 << 20;
-/// The maximum number of tables that all consumers together read. A consumer holds a page of events for each of its tables,
-/// and one batch.
+/// The maximum number of table feeds over all background consumers; a consumer has one feed for each table that it reads.
+/// It holds a page of events for each feed, and one batch.
 pub const CONSUMER_FEEDS_MAX: usize = 512;
-/// Events that a consumer applies in one transaction.
+/// The number of events that a consumer applies in one transaction.
 pub const CONSUMER_BATCH_EVENTS: usize = 1024;
 /// The size of the batch of events that a consumer applies in one transaction, in stored bytes.
 pub const CONSUMER_BATCH_BYTES: usize = 512 << 10;
 /// The maximum bytes of WAL that are retained for a lagging consumer, further limited to a quarter of the free space.
 /// Beyond it the consumer stops.
 pub const CONSUMER_LOG_BYTES_MAX: u64 = 16 << 30;
-/// A consumer that receives no events saves its position after this many bytes were written to the WAL.
+/// The WAL growth in bytes after which a consumer saves its position even though it has received no events.
 pub const CONSUMER_SAVE_BYTES: u64 = 32 << 20;
-/// The pause of a consumer after its first failure. It doubles with each further one.
+/// The pause in milliseconds before a consumer retries after its first failure. The pause doubles with each further
+/// failure.
 pub const CONSUMER_BACKOFF_MS_MIN: u64 = 50;
 /// The longest pause of a consumer before it retries after a failure, in milliseconds.
 pub const CONSUMER_BACKOFF_MS_MAX: u64 = 30_000;
@@ -407,7 +426,7 @@ pub const CONSUMER_CALL_MS_MAX: u64 = 60_000;
 pub const CONSUMER_LOCK_WAIT_MS: u64 = 5_000;
 /// The number of failed attempts after which the event of an async trigger becomes a dead letter.
 pub const ASYNC_TRIGGER_ATTEMPTS: u32 = 5;
-/// An async trigger commits after this time, so that it holds no lock for long.
+/// The time in milliseconds after which an async trigger commits its batch of events, so that it holds no lock for long.
 pub const ASYNC_TRIGGER_BATCH_MS: u64 = 50;
 /// The longest chain of async triggers in which each one is fired by a write of the one before.
 pub const ASYNC_TRIGGER_DEPTH_MAX: u8 = 16;
@@ -420,9 +439,9 @@ pub const DEAD_LETTERS_SHOWN_MAX: u64 = 1_000;
 pub const DEAD_LETTER_SHOWN_BYTES_MAX: usize = 16 << 10;
 /// The maximum number of webhooks in a database. Each has one connection and one batch.
 pub const WEBHOOKS_MAX: usize = 128;
-/// The longest pause that a receiver can ask for with `Retry-After`, seconds.
+/// The longest pause, in seconds, that a webhook's receiver can request with `Retry-After`.
 pub const WEBHOOK_RETRY_AFTER_SECONDS_MAX: u64 = 3_600;
-/// The longest text that is given to an embedding model, bytes. A longer one fails with 54000.
+/// The maximum length of a text that is sent to an embedding model, in bytes. A longer text fails with 54000.
 pub const EMBEDDING_TEXT_BYTES_MAX: usize = 1 << 20;
 /// The size in bytes at which no further texts are added to a request to an embedding model.
 pub const EMBEDDING_REQUEST_BYTES: usize = 512 << 10;
@@ -438,15 +457,16 @@ pub const EMBED_ATTEMPTS: u32 = 4;
 pub const LIVE_QUERIES_MAX: usize = 1_000_000;
 /// The maximum number of rows in the result of a live query. A larger result ends the query with 54000.
 pub const LIVE_ROWS_MAX: usize = 100_000;
-/// Least pause between two runs of a live query, milliseconds. A slower query pauses as long as it ran.
+/// The minimum pause between two runs of a live query, in milliseconds. A query that takes longer than this pauses for as
+/// long as it ran.
 pub const LIVE_PAUSE_MS_MIN: u64 = 100;
-/// Pause between the runs of a live query whose result can change without a write, milliseconds.
+/// The polling interval in milliseconds for a live query whose result can change without a write.
 pub const LIVE_POLL_MS: u64 = 1000;
-/// The maximum bytes of changed rows that are queued for the live queries of one session. Beyond it a query runs again
-/// instead.
+/// The maximum size in bytes of the changed rows that are queued for the live queries of one session. If the queue
+/// overflows, a query is run again instead of being updated from the changes.
 pub const LIVE_INBOX_BYTES_MAX: usize = 4 << 20;
-/// The changed rows that are queued for the live queries of all sessions take at most the node's statement memory divided
-/// by this.
+/// Limits the memory for changed rows that are queued for the live queries of all sessions. The limit is the node's
+/// statement memory divided by this number.
 pub const LIVE_INBOX_SHARE_OF_NODE: usize = 8;
 /// The maximum number of alternatives in one condition of a live query, such as the values of an `IN` list. A longer
 /// condition is not indexed.
@@ -461,8 +481,8 @@ pub const SEQUENCE_RESERVED_MIN: u64 = 32;
 pub const SEQUENCE_RESERVED_MAX: u64 = 1 << 16;
 /// The capacity of a worker's plan cache, in statements.
 pub const PLAN_CACHE_ENTRIES: usize = 1024;
-/// The maximum number of statements that a worker remembers, by hash, as used once. A second use admits a statement to the
-/// plan cache.
+/// The maximum number of hashes that a worker keeps of statements that it has seen only once. A statement enters the plan
+/// cache on its second use.
 pub const PLAN_CACHE_SEEN_MAX: usize = 8 * PLAN_CACHE_ENTRIES;
 /// The approximate memory limit for all statements in a plan cache, in bytes.
 pub const PLAN_CACHE_BYTES: usize = 64 << 20;
@@ -518,11 +538,11 @@ pub const SYNC_KEYS_MAX: usize = 1024;
 /// all in the log reads the whole subscription.
 pub const SYNC_LOG_BYTES_MAX: usize = 8 << 20;
 
-/// The saved positions of sync pulls take at most the node's statement memory divided by this. Beyond that the oldest are
-/// evicted.
+/// Limits the memory for the saved positions of sync pulls. The limit is the node's statement memory divided by this
+/// number. Beyond it, the oldest positions are evicted.
 pub const SYNC_POSITIONS_SHARE_OF_NODE: usize = 8;
 
-/// The least pause between reads of a subscription that depends on other tables or on the clock.
+/// The minimum polling interval in milliseconds for a sync subscription whose rows depend on other tables or on the clock.
 pub const SYNC_POLL_MS: u64 = 1000;
 
 /// The interval at which every sync subscription is read in full, in milliseconds. A pull position that is unused for this
@@ -532,8 +552,8 @@ pub const SYNC_REFRESH_MS: u64 = 300_000;
 /// The maximum size of the reply to a subscription's pull, in bytes. A larger reply stops the subscription with an error.
 pub const SYNC_REPLY_BYTES_MAX: usize = 1 << 30;
 
-/// How long a subscription waits for locks that the writers of its tables hold, in milliseconds. It backs off before
-/// deadlock detection could abort a client.
+/// How long a sync subscription waits for a lock that a writer of its tables holds, in milliseconds. The wait is short so
+/// that the subscription backs off before deadlock detection could abort a client's transaction.
 pub const SYNC_LOCK_WAIT_MS: u64 = 50;
 
 /// The maximum number of databases on a node. Each background job visits all of them every second.

@@ -64,8 +64,8 @@ impl RelationName {
         }
     }
 
-    /// Returns the schema and the name as one string, as catalog rows and the folders of cores store it. For the schema
-    /// `public` it is the name alone.
+    /// Returns the schema and the name as one string, which is the form that the catalog and the cores store. For the
+    /// schema `public` it is the name alone.
     pub fn spelling(&self) -> String {
         match &self.schema {
             None => self.name.clone(),

@@ -2,7 +2,7 @@
 
 use crate::failure::Failure;
 
-/// The severity of a notice, from the lowest.
+/// The severity of a notice. The variants are in ascending order of severity.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Level {
     Debug,
@@ -24,7 +24,7 @@ impl Level {
         }
     }
 
-    /// The level of this name, in any case.
+    /// Looks up a severity level by its name, ignoring case.
     pub fn named(name: &str) -> Option<Level> {
         use Level::{Debug, Info, Log, Notice, Warning};
         let mut all = [Debug, Log, Info, Notice, Warning].into_iter();
@@ -32,7 +32,7 @@ impl Level {
     }
 }
 
-/// A notice. It has the fields of a failure.
+/// A message to the client that does not end its statement, such as a warning. It has the same fields as an error.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Notice {
     pub level: Level,

@@ -267,7 +267,7 @@ impl Numeric {
         }
     }
 
-    /// The digits as one integer, and the scale, if it is finite and has at most 38 digits.
+    /// Returns the value as an unscaled integer and a scale. `None` if it is not finite or has more than 38 digits.
     #[inline]
     pub fn narrow(&self) -> Option<(i128, u8)> {
         match self.0 {
@@ -276,7 +276,7 @@ impl Numeric {
         }
     }
 
-    /// Digits after the point, as shown. Zero if it is not finite.
+    /// The number of digits that are displayed after the decimal point. Zero for NaN and the infinities.
     pub fn scale(&self) -> i32 {
         match &self.0 {
             Form::Narrow(_, scale) => i32::from(*scale),
@@ -375,7 +375,7 @@ impl Numeric {
         mantissa.log10() + all.weight() as f64
     }
 
-    /// The nearest integer, half away from zero. The least or the greatest `i128` if it does not fit.
+    /// Rounds to the nearest integer, half away from zero. The result saturates at the bounds of `i128`.
     pub fn round_to_integer(&self) -> i128 {
         match self.round(0).ok().and_then(|whole| whole.narrow()) {
             Some((whole, _)) => whole,

@@ -169,7 +169,7 @@ static RESERVED_HERE: &[&str] = &[
     "unnest",
 ];
 
-/// Formats an identifier for SQL. It is put in double quotes unless it would be read unchanged without them.
+/// Formats an identifier for SQL, adding double quotes only if they are needed.
 pub fn quoted(s: &str) -> String {
     let plain = s
         .chars()

@@ -11,7 +11,8 @@ use crate::scram::Verifier;
 use crate::{NamespaceId, RoleId};
 
 impl RoleId {
-    /// The superuser that always exists. Clients know the number from PostgreSQL.
+    /// The id of the built-in superuser, which always exists. It is the same number as in PostgreSQL, because clients know
+    /// it.
     pub const OWNER: RoleId = RoleId(10);
     /// The lowest id of a role that a user creates.
     pub const MADE_MIN: u32 = 16_384;
@@ -68,7 +69,7 @@ pub struct Role {
     /// The time at which the role's password, tokens and certificates expire, in microseconds since 1970.
     pub valid_until: Option<i64>,
     pub password: Option<Verifier>,
-    /// The roles that it belongs to.
+    /// The role's memberships in other roles.
     pub member_of: Vec<Membership>,
     /// The grants that `ALTER DEFAULT PRIVILEGES` defines for objects that the role creates in the future.
     pub defaults: Vec<DefaultGrant>,
@@ -77,8 +78,8 @@ pub struct Role {
     pub tokens: Vec<AccessToken>,
 }
 
-/// A role's membership in another role. The member has that role's privileges if it inherits, and can switch to it with
-/// `SET ROLE`.
+/// A role's membership in another role. The member can switch to that role with `SET ROLE`. A member with `INHERIT` also
+/// has the role's privileges without switching.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Membership {
     pub of: RoleId,
@@ -87,7 +88,7 @@ pub struct Membership {
     pub is_admin: bool,
 }
 
-/// Privileges on objects that do not exist yet.
+/// A default grant from `ALTER DEFAULT PRIVILEGES`, which applies to objects that are created later.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DefaultGrant {
     pub database: DatabaseId,
@@ -106,7 +107,7 @@ impl Role {
             .any(|grant| grant.kind == kind && grant.what.is_empty())
     }
 
-    /// Its default privileges in one database.
+    /// Iterates over the role's default grants (`ALTER DEFAULT PRIVILEGES`) in one database.
     pub fn defaults_in(&self, database: DatabaseId) -> impl Iterator<Item = &DefaultGrant> {
         self.defaults
             .iter()

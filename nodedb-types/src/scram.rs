@@ -91,8 +91,8 @@ impl Verifier {
         }
     }
 
-    /// Creates a dummy verifier that matches no password. The same `seed` always gives the same verifier, so it looks like
-    /// that of a real user.
+    /// Creates a dummy verifier that matches no password. The same `seed` always gives the same verifier, so a client
+    /// cannot tell it from a real user's.
     pub fn of_nobody(seed: &[u8]) -> Verifier {
         let of = |what: &[u8]| authenticated(seed, what);
         Verifier {
@@ -259,8 +259,8 @@ impl Proof {
         format!("n,,{}", self.first)
     }
 
-    /// Returns the client's answer to the server's challenge, and the final message to expect from a server that knows the
-    /// password.
+    /// Answers the server's challenge. Returns the message to send, and the final message that the server must reply with
+    /// to prove that it knows the password.
     pub fn answer(&self, challenge: &str) -> Result<(String, String)> {
         let mut fields = challenge.split(',');
         let nonce = attribute(&mut fields, "r")?;

@@ -23,7 +23,7 @@ pub struct Sequence {
     pub cache: i64,
     pub is_cycle: bool,
     pub owner: Option<Owner>,
-    /// Identifies the stored row that holds the sequence's position. `ALTER SEQUENCE … RESTART` assigns a new one.
+    /// The id of the stored row that holds the sequence's current value. `ALTER SEQUENCE … RESTART` assigns a new id.
     pub values: u32,
     /// The first value that the sequence returns, used while it has no stored position.
     pub first: i64,
@@ -31,12 +31,12 @@ pub struct Sequence {
     pub access: Access,
 }
 
-/// The column that a sequence belongs to; it is dropped with the column's collection.
+/// The column that owns a sequence. The sequence is dropped when that column's table is dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Owner {
     pub collection: CollectionId,
     pub column: usize,
-    /// The column is an identity column, which needs the sequence.
+    /// Whether the owning column is an identity column, which cannot work without the sequence.
     pub is_identity: bool,
 }
 
@@ -81,8 +81,9 @@ impl Sequence {
         }
     }
 
-    /// Returns the position after up to `calls` more calls, and the number of calls that it covers, at least one. It stops
-    /// early at the sequence's bound, and does not wrap around there. `None` if the sequence is exhausted.
+    /// Computes the sequence's position after up to `calls` more values. Returns that position and the number of values
+    /// taken, which is at least one. It stops early at the sequence's bound instead of wrapping around. `None` if the
+    /// sequence is exhausted.
     pub fn ahead(&self, position: Position, calls: u64) -> Option<(Position, u64)> {
         let first = self.next(position).ok()?;
         let bound = if self.increment > 0 {
@@ -101,7 +102,7 @@ impl Sequence {
         Some((position, more + 1))
     }
 
-    /// Checks a value for `setval`. 22003 when the sequence cannot have it.
+    /// Checks a value for `setval`. Fails with 22003 if it is outside the sequence's bounds.
     pub fn check(&self, value: i64) -> Result<()> {
         if (self.min..=self.max).contains(&value) {
             return Ok(());

@@ -9,7 +9,7 @@ macro_rules! states {
         pub enum SqlState { $(#[doc = $text] $name,)* }
 
         impl SqlState {
-            /// Every code with its condition, in the order of the codes.
+            /// All known SQLSTATEs, each with its five-character code and its condition text, sorted by code.
             pub const TABLE: &'static [(SqlState, &'static str, &'static str)] =
                 &[$((SqlState::$name, $code, $text),)*];
 

@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 static ARE_LOW: AtomicBool = AtomicBool::new(false);
 
-/// Lowers all thresholds of the process. It is called before a node starts.
+/// Lowers all size thresholds in the process, so that tests reach the code paths for large input with little data. Call it
+/// before a node starts.
 pub fn lower_thresholds() {
     ARE_LOW.store(true, Ordering::Relaxed);
 }

@@ -45,7 +45,8 @@ pub enum Value {
     /// Microseconds since 1970-01-01 00:00 UTC.
     TimestampTz(i64),
     Interval(Interval),
-    /// Canonical text: keys sorted as PostgreSQL sorts them, last of equal keys kept.
+    /// A `jsonb` document as canonical text. Object keys are sorted as in PostgreSQL, and only the last of duplicate keys
+    /// is kept.
     Jsonb(String),
     Vector(Vec<f32>),
     /// EWKB bytes of a planar geometry.
@@ -118,7 +119,7 @@ pub fn one_nan_f64(v: f64) -> f64 {
     if v.is_nan() { f64::NAN.abs() } else { v }
 }
 
-/// [`one_nan_f64`] of a `float4`.
+/// Like [`one_nan_f64`], but for a `float4`: replaces any NaN with the positive quiet NaN.
 pub fn one_nan_f32(v: f32) -> f32 {
     if v.is_nan() { f32::NAN.abs() } else { v }
 }

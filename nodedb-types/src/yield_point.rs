@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// How long a yielding thread computes between two yields. Two of them on one
 /// processor would otherwise spend most of their time on context switches.
 const SLICE: Duration = Duration::from_micros(20);
-/// The number of list items to process between two calls of [`yield_point`].
+/// The number of items that a loop processes between two calls of [`yield_point`].
 pub const ITEMS: usize = 16;
 
 thread_local! {
@@ -17,7 +17,7 @@ thread_local! {
     static SINCE: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// From now on the calling thread yields in [`yield_point`].
+/// Enables [`yield_point`] on the calling thread. Without this call, yield points do nothing.
 pub fn begin() {
     SINCE.set(Some(Instant::now()));
 }

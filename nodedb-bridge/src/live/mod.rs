@@ -31,10 +31,11 @@ pub struct QueryId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WatchId(pub u64);
 
-/// The interest of one live query in one table.
+/// A live query's subscription to the changes of one table.
 pub struct Watch {
     pub collection: CollectionId,
-    /// A row that matters to the query satisfies every clause. Without clauses all rows matter.
+    /// The filter for changed rows. A row can affect the query only if it satisfies every clause. An empty list matches all
+    /// rows.
     pub clauses: Vec<Clause>,
     /// Whether the query receives the changed rows. If not, a change only marks the query as stale.
     pub takes_rows: bool,
@@ -44,8 +45,9 @@ pub struct Watch {
 
 /// The event plane's interface for live queries.
 pub trait LiveRouter: Send + Sync {
-    /// Registers a watch. It gets the changes of all commits whose timestamps are taken after this call, and perhaps
-    /// earlier ones. Fails with 53300 when there are too many, and with 57P01 when the plane has stopped.
+    /// Registers a live query's watch on a table. The watch receives all commits that get their timestamps after this call,
+    /// and perhaps earlier ones. Fails with 53300 if there are too many watches, and with 57P01 if the event plane has
+    /// stopped.
     fn watch(&self, watch: Watch) -> Result<WatchId>;
 
     fn unwatch(&self, id: WatchId);
@@ -97,8 +99,8 @@ impl Inbox {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds the changes of whole commits, in their order. `None` marks a query as stale. The reader sees all of them or
-    /// none.
+    /// Queues the changes of complete commits, in commit order. The reader sees all of them or none. A `None` in place of a
+    /// change marks that query as stale.
     pub fn put(&self, changes: Vec<(QueryId, Option<RowChange>)>) {
         let mut waiting = self.lock();
         for (query, change) in changes {

@@ -19,8 +19,8 @@ const VALUE_BYTES_MAX: usize = 256 << 10;
 /// A disjunction of terms. A row satisfies the clause if it satisfies at least one term.
 pub type Clause = Vec<Term>;
 
-/// A mapping from rows to positions, by which the event plane indexes conditions. Columns are given by their positions in
-/// the collection.
+/// A property of a row by which the event plane indexes the conditions of live queries, such as the hash of a column.
+/// Columns are given by their positions in the collection.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Dimension {
     /// The hash of a column's value.
@@ -45,7 +45,7 @@ pub enum Region {
     Area([f64; 4]),
 }
 
-/// The position of a row in a [`Dimension`].
+/// The values that a row has in a [`Dimension`]. They are matched against the conditions of live queries.
 #[derive(Debug, PartialEq)]
 pub enum Position {
     /// The row's points in the dimension. The list is empty if the row has no position.
@@ -123,7 +123,7 @@ impl Term {
 }
 
 impl Dimension {
-    /// The position of a stored row.
+    /// Computes the position of an encoded row in this dimension.
     pub fn locate(&self, row: &[u8]) -> Position {
         let position = RowView::new(row).ok().and_then(|row| self.position(&row));
         position.unwrap_or(Position::Unknown)

@@ -14,7 +14,7 @@ pub struct Hints {
     pub is_scored_only: bool,
 }
 
-/// The rows of a shard in the data plane's own form.
+/// A shard's evaluated row set. Its concrete type is known only to the data plane.
 pub type ShardRows = dyn Any + Send + Sync;
 
 /// A cache for the row set of several queries that have the same conditions and the same snapshot.

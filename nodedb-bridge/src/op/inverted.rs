@@ -27,8 +27,8 @@ use keys::{Maker, Tag};
 /// Most columns: PostgreSQL's figure.
 const COLUMNS_MAX: usize = 32;
 
-/// An index predicate that is true for the rows whose keys satisfy a formula. For any other row it is unknown if the first
-/// column is NULL.
+/// A predicate of an inverted index. It is true for the rows whose index keys satisfy a formula. For the other rows it is
+/// false, or unknown if the first indexed column is NULL.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Op {
     pub keys: Keys,
@@ -65,7 +65,7 @@ pub enum Class {
     Lexemes,
     Trigrams,
     Elements,
-    /// The value is its only key, as with the extensions `btree_gin` and `btree_gist`.
+    /// The whole value is indexed as a single key, as with the extensions `btree_gin` and `btree_gist`.
     Whole,
 }
 
@@ -140,7 +140,8 @@ impl Class {
         }
     }
 
-    /// The only key of a value that is stored out of line. `None` if the index would have to read the value.
+    /// Returns the "too large" index key that stands in for a value stored out of line, so that the value need not be read.
+    /// Returns `None` if this class must read the value to index it.
     pub fn key_of_unread(self, at: usize, first_byte: u8) -> Option<Key> {
         let is_enough = match self {
             Class::Json => first_byte == b'{',
@@ -150,7 +151,7 @@ impl Class {
         is_enough.then(|| Maker::new(at).key(Tag::TooLarge, &[]))
     }
 
-    /// Appends the keys of a value that is not NULL. `at`: the position of its column in the index.
+    /// Appends the index keys of a non-NULL value to `keys`. `at` is the position of the value's column in the index.
     pub fn add_keys(self, at: usize, value: &Value, keys: &mut Vec<Key>) -> Result<()> {
         let maker = Maker::new(at);
         match (self, value) {
@@ -232,8 +233,8 @@ pub fn is_its(index: &Index) -> bool {
     [GIN.method, GIST.method].contains(&&*index.method)
 }
 
-/// Returns an index predicate that is true for a superset of the rows for which `call` is true, if the index supports one.
-/// It does not tell where the call is false or unknown.
+/// Builds an index predicate that selects candidate rows: a superset of those for which `call` is true. Returns `None` if
+/// the index cannot help. The predicate does not tell where the call is false or unknown.
 pub fn candidates(collection: &Collection, index: &Index, call: &Call) -> Option<IndexOp> {
     use Argument::{Column, Constant};
     let (name, column, value, rest) = match (&*call.name, &call.arguments[..]) {

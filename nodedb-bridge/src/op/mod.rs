@@ -37,7 +37,7 @@ impl IndexOp {
     }
 }
 
-/// A ranking that an index method can compute over a set of allowed rows.
+/// A ranking that an index computes over the rows that pass a query's filter, such as by distance or BM25 score.
 #[derive(Debug, Clone, PartialEq)]
 pub enum IndexRank {
     Text(text::Rank),
@@ -114,7 +114,7 @@ pub struct Contract {
     pub predicate: fn(&Collection, &Index, &Call) -> Result<Option<IndexOp>>,
     /// Combines two index predicates into one that is their conjunction, if that is possible.
     pub both: fn(&IndexOp, &IndexOp) -> Option<IndexOp>,
-    /// The ranking for an ORDER BY term.
+    /// Returns the index's ranking for an `ORDER BY` term, or `None` if the index cannot rank by it.
     pub rank: fn(&Collection, &Index, &Call) -> Result<Option<IndexRank>>,
 }
 
@@ -128,7 +128,7 @@ pub static CONTRACTS: &[&Contract] = &[
     &inverted::GIST,
 ];
 
-/// The contract behind an index method's name.
+/// Looks up the planner's interface to an index method, by the method's name or alias.
 pub fn contract(method: &str) -> Option<&'static Contract> {
     CONTRACTS
         .iter()

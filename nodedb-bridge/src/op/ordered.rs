@@ -24,8 +24,8 @@ pub enum Op {
         high: Bound<Value>,
     },
     IsNull,
-    /// One condition for each leading column of the index, in column order. The result is true if all of them are true, and
-    /// otherwise false, never unknown. All but the last test for a single value or for NULL.
+    /// A conjunction with one condition for each leading index column, in column order. Each condition but the last tests
+    /// for a single value or for NULL. The result is true or false, never unknown.
     Leading(Vec<Op>),
 }
 
@@ -243,8 +243,8 @@ fn check_index(collection: &Collection, index: &Index) -> Result<IndexOptions> {
     Ok(Vec::new())
 }
 
-/// Converts a constant to the column's type, if that does not change the result of comparing it with the column. `None`
-/// leaves the comparison to the expression engine.
+/// Converts a constant to a column's type, provided that comparisons with the column keep their results. Otherwise returns
+/// `None`, and the expression engine must do the comparison.
 pub fn exact(value: &Value, data_type: &DataType) -> Option<Value> {
     let integer = match value {
         Value::Int2(n) => Some(i64::from(*n)),

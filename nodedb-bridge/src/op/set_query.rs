@@ -64,8 +64,8 @@ impl SetQuery {
         is_plain.then(|| terms.iter().filter_map(source))
     }
 
-    /// Returns the position of the only source that is a lookup and not an expression. `None` unless the query is unordered
-    /// and its set is a conjunction with exactly one lookup.
+    /// Returns the position of the query's only source that is answered by an index or by key. Returns `None` unless the
+    /// query is an unordered conjunction with exactly one such source, and does not share its row set with other queries.
     pub fn sole_lookup(&self) -> Option<usize> {
         if !matches!(self.order, Order::Any) || self.hints.shared.is_some() {
             return None;
@@ -75,7 +75,8 @@ impl SetQuery {
         next().filter(|_| next().is_none())
     }
 
-    /// Returns the columns that the output and the expressions read. `None` if they need more of a row than its columns.
+    /// Returns the columns that the query's output and expressions read. Returns `None` if the query needs more than column
+    /// values, such as the row id or a score.
     pub fn columns_read(&self) -> Option<Vec<usize>> {
         let mut columns = Vec::new();
         let mut expressions = Vec::new();
@@ -118,7 +119,7 @@ pub enum Source {
     Index { index: IndexId, op: IndexOp },
     /// A condition on the key, answered by the key index. Values have the key column's type.
     Keys(ordered::Op),
-    /// The key is one of a list.
+    /// The row's primary key is in the given list.
     KeyList(Arc<KeyList>),
     /// A Boolean expression that is evaluated on rows. It runs only on the rows that other predicates have left.
     Expression(Arc<dyn BatchExpression>),
@@ -181,8 +182,8 @@ impl KeyList {
         }
     }
 
-    /// Creates a list from encoded hidden keys. A hidden key does not determine the shard of its row, so each shard looks
-    /// up all of them.
+    /// Creates a list from the encoded hidden keys of a table without a primary key. A hidden key does not determine its
+    /// row's shard, so every shard looks up all of them.
     pub fn of_hidden(keys: Vec<Box<[u8]>>, shards: u16) -> KeyList {
         KeyList {
             op: None,
@@ -239,14 +240,15 @@ pub enum Order {
         /// An index predicate that all rows of the set satisfy. The scan can skip the parts of the index outside it.
         within: Option<IndexOp>,
     },
-    /// Best first by a ranker (smallest distance or largest score), then by the key ascending.
-    /// Rows without a score come last.
+    /// Ordered by a ranking, with the smallest distance or the largest score first. Ties are broken by ascending key. Rows
+    /// without a score come last.
     Rank(RankSpec),
 }
 
 #[derive(Debug, Clone)]
 pub struct RankSpec {
-    /// The index that may compute the ranking. With `None`, every allowed row is scored from its columns.
+    /// The index that may compute the ranking. With `None`, every row that passes the filter is scored from its column
+    /// values.
     pub index: Option<IndexId>,
     pub rank: IndexRank,
 }
@@ -254,17 +256,17 @@ pub struct RankSpec {
 #[derive(Debug, Clone)]
 pub enum Output {
     Rows(Vec<OutputColumn>),
-    /// One `Frame::Count`; nothing is fetched.
+    /// Only the number of matching rows, as one `Frame::Count`. No rows are fetched.
     Count,
     /// Partial aggregates per group, instead of rows.
     Groups(Arc<Grouping>),
 }
 
-/// Partial aggregates of groups of rows.
+/// A `GROUP BY` for which the cores compute partial aggregates.
 ///
-/// A batch has one column for each key, then one for each aggregate. A core may send a group more
-/// than once, each time for other rows, and it treats keys as equal only when their bits are equal.
-/// The receiver merges the groups. Empty groups are not sent.
+/// A result batch has one column for each group key, then one for each aggregate. The receiver must merge the groups,
+/// because a core may send several partial results for one group. A core treats keys as equal only if their bits are equal,
+/// and sends no empty groups.
 #[derive(Debug, Clone, Default)]
 pub struct Grouping {
     /// The values that are computed for each row. Group keys and aggregates refer to them by position.
@@ -298,8 +300,9 @@ pub struct PartialAggregate {
 pub enum Measure {
     /// The count, as `Int64`.
     Count,
-    /// The sum. For integers and `numeric(p, s)` it is an exact `Decimal256(76, 0)` in units of the type's scale, and the
-    /// greatest `i256` means NaN. For unconstrained numerics it is an unconstrained numeric, and for floats a `Float64`.
+    /// The sum. For floats it is a `Float64`, and for unconstrained numerics an unconstrained numeric. For integers and
+    /// `numeric(p, s)` it is an exact `Decimal256(76, 0)` in units of the type's last digit, where the greatest `i256`
+    /// means NaN.
     Sum,
     /// The minimum in SQL's order, with the type of the input. It supports booleans, numbers, dates, timestamps and text.
     Least,
@@ -311,7 +314,7 @@ pub enum Measure {
 pub enum OutputColumn {
     /// A column of the collection, typed as `nodedb_types::arrow_map` says.
     Column(usize),
-    /// Canonical key bytes (Binary): the tie-breaker of every order.
+    /// The row's encoded key (`Binary`). Every sort order uses it to break ties.
     Key,
     /// The row id (`Int64`), by which a later staged write refers to the row.
     Surrogate,
@@ -319,7 +322,8 @@ pub enum OutputColumn {
     Version,
     /// The row's shard (`Int32`).
     Shard,
-    /// The result of the source at this position for the row: a Boolean, or NULL for unknown.
+    /// The row's truth value for the predicate at this position in the query's sources. It is a Boolean, or NULL for
+    /// unknown.
     Truth(usize),
     /// `Float64`: the ranker's distance or score.
     Score,
@@ -332,7 +336,7 @@ pub struct TextStatistics {
     pub documents: u64,
     /// The total number of tokens in the live documents.
     pub tokens: u64,
-    /// Live documents that hold each scored term, in the order the ranker lists its terms.
+    /// For each scored term, the number of live documents that contain it. The terms are in the ranker's order.
     pub document_frequency: Vec<u64>,
 }
 
@@ -383,11 +387,11 @@ pub struct ScanReport {
     pub is_set_reused: bool,
     /// How the ranking was done, such as `scan of 120 rows (35 scored)`.
     pub ranking: Option<String>,
-    /// The answer to a vector ranking that asks for a sample.
+    /// The recall measurement, if the query's vector ranking asked for one.
     pub sample: Option<RecallSample>,
     /// Rows whose stored bytes were read for output.
     pub rows_fetched: u64,
-    /// Rows whose values were taken from the entries of an index instead.
+    /// The number of output rows whose values came from index entries, without reading the stored row.
     pub rows_from_index: u64,
     /// Rows whose stored bytes were read to decide a predicate or a score.
     pub rows_examined: u64,
@@ -401,7 +405,7 @@ pub struct SourceReport {
     pub source: String,
     /// Rows for which the predicate was found true, in the blocks that were visited.
     pub rows: u64,
-    /// The number of matching rows that the sources evaluated earlier had not already ruled out.
+    /// The number of rows that matched this predicate and were not already ruled out by an earlier one.
     pub rows_kept: u64,
     pub blocks: u64,
     /// The source's position in the evaluation order on the largest shard, counted from 1.

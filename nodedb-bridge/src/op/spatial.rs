@@ -30,8 +30,8 @@ pub enum Op {
     Within { shape: Value },
     /// `ST_Contains(col, shape)`: the column's value contains the shape.
     Contains { shape: Value },
-    /// Selects the rows that may intersect one of the boxes. It also selects the rows for which a test against a shape with
-    /// this SRID would raise an error.
+    /// Selects the rows whose shapes may intersect one of the boxes. It also selects the rows that would raise an error
+    /// when compared with a shape of SRID `srid`.
     Candidates { boxes: Vec<Bounds>, srid: i32 },
 }
 
@@ -148,8 +148,8 @@ fn is_cheap(collection: &Collection, index: &Index, shape: &Value) -> bool {
         || has_points && ewkb.len() <= SHAPE_BYTES_MAX
 }
 
-/// Whether the predicate can raise an error for some row, because of the row's reference system, its coordinates or its
-/// size on the globe.
+/// Whether a spatial predicate can raise an error for some row. The cause can be the row's SRID, its coordinates or its
+/// extent on the globe.
 pub fn may_fail(collection: &Collection, index: &Index, op: &IndexOp) -> bool {
     let IndexOp::Spatial(op) = op else {
         return false;

@@ -27,10 +27,10 @@ pub struct Rank {
 pub enum Search {
     #[default]
     Exact,
-    /// Each shard searches its HNSW graph if that is cheaper than a scan. It uses the effort for its [`filter_class`], and
-    /// scans if that class has none.
+    /// An approximate search, with one effort setting for each class of filter selectivity ([`filter_class`]). A shard
+    /// searches its HNSW graph if its class has an effort and the search is cheaper than a scan. Otherwise it scans.
     Walk(Arc<[Option<Effort>; FILTER_CLASSES]>),
-    /// No rows are sent. The query's report has a [`RecallSample`].
+    /// Measures the recall of the vector index instead of returning rows. The query's report has the [`RecallSample`].
     Sample,
 }
 
@@ -44,7 +44,7 @@ pub struct Effort {
 }
 
 impl Search {
-    /// Creates a graph search that uses the same `ef` for every filter class.
+    /// Creates an HNSW search that keeps `ef` candidates, whatever the selectivity of the filter.
     pub fn with_ef(ef: u32) -> Search {
         Search::Walk(Arc::new(
             [Some(Effort { ef, recall: None }); FILTER_CLASSES],
@@ -52,12 +52,13 @@ impl Search {
     }
 }
 
-/// For each filter class, the minimum percentage of an index's rows that a filter of that class lets through.
+/// The lower bounds of the selectivity classes of a filtered vector search. Each is a percentage of the index's rows that
+/// pass the filter.
 pub const FILTER_PERCENTS: [u64; 4] = [70, 20, 5, 0];
 pub const FILTER_CLASSES: usize = FILTER_PERCENTS.len();
 
-/// Returns the class of a filter that lets `allowed` of `rows` rows through. Filters are classed by selectivity, because
-/// recall depends on it.
+/// Returns the selectivity class of a vector search's filter, when `allowed` out of `rows` rows pass it. Filters are
+/// classified because recall depends on their selectivity.
 pub fn filter_class(allowed: u64, rows: u64) -> usize {
     FILTER_PERCENTS.partition_point(|percent| allowed * 100 < rows * percent)
 }
@@ -65,7 +66,8 @@ pub fn filter_class(allowed: u64, rows: u64) -> usize {
 /// The number of `ef` values that a recall sample tries.
 pub const EFFORT_STEPS: usize = 16;
 
-/// Returns the `ef` that a recall sample tries at `step`, for a query that wants `k` rows. It doubles every two steps.
+/// Returns the HNSW candidate count (`ef`) that a recall measurement tries at `step`, for a query that wants `k` rows. The
+/// count doubles every two steps.
 pub fn ef_of_step(k: u64, step: usize) -> u32 {
     let ef = k.clamp(8, 1 << 16) << (step / 2);
     (ef + step as u64 % 2 * ef * 2 / 5) as u32
@@ -75,10 +77,10 @@ pub fn ef_of_step(k: u64, step: usize) -> u32 {
 /// increasing effort.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RecallSample {
-    /// The exact best rows of each shard that has a graph: the distance, and the first step of
-    /// effort that found the row ([`EFFORT_STEPS`] if none did).
+    /// The true nearest rows of each shard that has an HNSW graph. Each is a pair of the row's distance and the first
+    /// effort step whose search found it. The step is [`EFFORT_STEPS`] if no search did.
     pub rows: Vec<(f64, usize)>,
-    /// For each filter class, whether a shard searched its graph in that class.
+    /// For each class of filter selectivity, whether some shard searched its HNSW graph with a filter of that class.
     pub classes: [bool; FILTER_CLASSES],
     /// The total number of nodes in the HNSW graphs.
     pub nodes: u64,
@@ -228,7 +230,8 @@ fn check_index(collection: &Collection, index: &Index) -> Result<IndexOptions> {
     Ok(index.options.clone())
 }
 
-/// The metric of an index: that of its operator class, else the Euclidean distance.
+/// Returns the distance metric of a vector index. Its operator class sets the metric, and the default is Euclidean
+/// distance.
 pub fn metric_of(index: &Index) -> Metric {
     index
         .operator_class
@@ -237,7 +240,8 @@ pub fn metric_of(index: &Index) -> Metric {
         .unwrap_or(Metric::L2)
 }
 
-/// The ranking for a distance between a column and a constant of `vector` or `halfvec`. It needs no index.
+/// Converts a call that computes the distance between a column and a `vector` or `halfvec` constant into a ranking. The
+/// ranking needs no index.
 pub fn rank_of(call: &Call) -> Option<Rank> {
     let metric = Metric::from_operator(&call.name)?;
     let ([Argument::Column(column), Argument::Constant(query)]

@@ -13,7 +13,7 @@ pub enum SchemaStep {
     DropCollection(CollectionId),
     /// Adds an index. From this step on, writes maintain it.
     AddIndex(Arc<Index>),
-    /// Indexes the rows that existed at the snapshot, in budgeted pieces. The core replies with its progress.
+    /// Indexes the rows that existed at `snapshot`, in short slices of work. The core replies with its progress.
     BuildIndex {
         index: IndexId,
         snapshot: CommitTs,
@@ -21,8 +21,9 @@ pub enum SchemaStep {
     /// Makes the index available to readers.
     PublishIndex(IndexId),
     DropIndex(IndexId),
-    /// Sets whether writes to the collection are logged with before images and emitted as events, and how many bytes of log
-    /// its streams retain. The core replies once no write without a before image can commit any more.
+    /// Turns change capture for a collection on or off, and sets how many bytes of log its streams retain. While it is on,
+    /// writes are logged with before images and emitted as events. The core replies when all writes that lack a before
+    /// image have ended.
     SetEmit {
         collection: CollectionId,
         retention_bytes: Option<NonZeroU64>,
@@ -32,7 +33,8 @@ pub enum SchemaStep {
     Watch {
         collection: CollectionId,
         is_watched: bool,
-        /// Orders the steps of different workers. A core ignores one that is older than the last.
+        /// A sequence number that orders the `Watch` steps of different workers. A core ignores a step that is older than
+        /// the last one it has seen.
         sequence: u64,
     },
 }

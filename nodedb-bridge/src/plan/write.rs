@@ -43,7 +43,7 @@ pub struct WriteBatch {
 #[derive(Debug, Clone)]
 pub struct RowWrite {
     pub shard: ShardId,
-    /// Canonical key bytes; the hidden row id (8 bytes, big-endian) where there is no key.
+    /// The row's encoded primary key. In a table without a primary key, it is the hidden row id (8 bytes, big-endian).
     pub key: Box<[u8]>,
     pub action: RowAction,
 }
@@ -96,8 +96,8 @@ pub struct TransactionRef {
     /// The command numbers of savepoints and cursors, in ascending order. The row versions that are visible at these
     /// numbers are kept.
     pub points: Arc<[CommandNumber]>,
-    /// The transaction reads at one snapshot. A row that was changed after it cannot be written
-    /// (40001).
+    /// Whether the whole transaction reads at one snapshot. If so, writing a row that has changed since that snapshot fails
+    /// with 40001.
     pub keeps_snapshot: bool,
     /// Longest wait for the lock of one row.
     pub lock_timeout_ns: Option<u64>,
@@ -169,8 +169,7 @@ pub enum Locked {
     Held,
     /// The row was skipped, because another transaction has locked it.
     Skipped,
-    /// The row no longer exists, or it is now locked but has changed since it was read. After a change the query must run
-    /// again.
+    /// The row was deleted or updated after it was read. An updated row is now locked, and the query must run again.
     Changed,
 }
 
@@ -183,8 +182,8 @@ pub struct LockWait {
     pub holder: TxnId,
 }
 
-/// A chunk of a statement's new rows for one core. Staged rows have no timestamp and are invisible. The rows of an open
-/// transaction are locked at once. Other staged rows block nobody.
+/// A request to stage a chunk of a statement's new rows on one core. Staged rows have no commit timestamp and are
+/// invisible. In an open transaction they are locked at once. Otherwise they block no other writer.
 #[derive(Debug, Clone)]
 pub struct StageRows {
     pub txn: TxnId,
@@ -201,7 +200,8 @@ pub struct StagedRow {
     pub row: Option<Box<[u8]>>,
 }
 
-/// The state that Prepare requires of a staged row's key. Otherwise the core votes no.
+/// A precondition on the key of a staged row, which is checked when the transaction prepares. If it does not hold, the core
+/// votes no.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expected {
     /// No row may have this key. Otherwise Prepare fails with 23505.
@@ -213,8 +213,8 @@ pub enum Expected {
     },
 }
 
-/// New rows of a load, all on one core, for an open transaction. They are logged while more of them come,
-/// and need not all be in memory.
+/// A request that adds rows of a bulk load to an open transaction, on one core. The rows are logged as they arrive, so the
+/// whole load need not fit in memory.
 #[derive(Debug, Clone)]
 pub struct LoadRows {
     pub collection: CollectionId,
@@ -241,16 +241,19 @@ pub struct Prepare {
     pub txn: TxnId,
     /// Every shard of the transaction; the lowest holds the decision.
     pub participants: Arc<[ShardId]>,
-    /// Whether this request may also commit, because no other core takes part or all others have voted. An open transaction
-    /// whose rows fit into one WAL frame then commits, and that frame records the decision for the other cores.
+    /// Whether the core may commit right after preparing, because all other participating cores, if any, have voted. The
+    /// core does so for an open transaction whose rows fit into one WAL frame. That frame also records the commit decision
+    /// for the other cores.
     ///
     /// It is set only for the core with the lowest shard. The request fails with 40003 if it is unknown whether the frame
     /// became durable.
     pub may_commit: bool,
 }
 
-/// Asks a core to check that the reads of a serializable transaction are still valid at its commit timestamp, which is the
-/// statement's snapshot. It is sent between the votes and the decision. Fails with 40001 if the data has changed.
+/// Asks a core to check that the data that a serializable transaction has read is unchanged at commit. Fails with 40001
+/// otherwise.
+///
+/// It is sent between the votes and the commit decision. The statement's snapshot is the commit timestamp.
 #[derive(Debug, Clone)]
 pub struct Validate {
     pub txn: TxnId,
@@ -266,7 +269,7 @@ pub struct CommitDecision {
     pub txn: TxnId,
     pub commit_ts: CommitTs,
     pub participants: Arc<[ShardId]>,
-    /// The separate ids under which the cores have logged chunks of the transaction.
+    /// The additional transaction ids under which the cores have logged chunks of this transaction's bulk loads.
     pub chunks: Arc<[TxnId]>,
 }
 

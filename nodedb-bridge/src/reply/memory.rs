@@ -23,7 +23,7 @@ const SCANS_ALWAYS_ALLOWED: usize = 16;
 #[derive(Clone)]
 pub struct ReplyMemory(Arc<MemoryPool>);
 
-/// Counts one scan and its batches in the share of its role.
+/// Charges one open scan and its unread batches to its role's share of a core's reply memory.
 pub struct Meter {
     share: Arc<MemoryPool>,
     _scan: Loan,

@@ -23,20 +23,21 @@ use crate::wake::Wake;
 /// log entry.
 #[derive(Clone, Debug)]
 pub enum Delivery {
-    /// Committed WAL records of any shards, one after the other. After a restart, some are in the WAL already.
+    /// A sequence of committed WAL records, which may belong to any shard. After a restart, some of them may already be in
+    /// the WAL.
     Records { index: u64, records: Bytes },
-    /// This node's tenure begins. All earlier entries were delivered.
+    /// This node begins its tenure as the leader. All earlier Raft entries have been delivered.
     Promote,
-    /// The core's oldest `appends` proposals are committed.
+    /// Raft has committed the core's oldest pending proposals. `appends` is their number.
     Committed { index: u64, appends: u32 },
-    /// Asks for the digests of all rows at this entry.
+    /// Asks the core for digests of all its rows as of the Raft entry `index`.
     Check { index: u64 },
 }
 
 /// A message from a core to the Raft thread.
 #[derive(Debug)]
 pub enum FromCore {
-    /// The records of one append. They are committed together or not at all.
+    /// The WAL records of one append, proposed to Raft. They are committed together or not at all.
     Proposal(Bytes),
     /// The answer to [`Delivery::Check`].
     Digests { index: u64, tables: Vec<Digest> },
@@ -59,13 +60,15 @@ pub struct Digest {
 pub struct CoreProgress {
     /// The last delivered entry that is durable in the core's WAL and applied.
     pub applied: AtomicU64,
-    /// The first Raft entry that is already applied but must be delivered again after a restart, or `u64::MAX`. That entry
-    /// holds the decision of a transaction whose outcome the core has not logged. This field is stored before `applied`.
+    /// The index of the first applied Raft entry that the core would need again after a restart, or `u64::MAX` if there is
+    /// none. Such an entry holds a transaction's decision, whose outcome the core has not logged yet. The core updates this
+    /// field before `applied`.
     pub needed_from: AtomicU64,
     /// When the flush in flight began, in monotonic nanoseconds; 0 without one.
     pub flushing_since_ns: AtomicU64,
     pub is_disk_full: AtomicBool,
-    /// Whether the core accepts writes. It first resolves the transactions that earlier tenures left open.
+    /// Whether the core accepts writes as part of the leader. It is set after the core has resolved the transactions that
+    /// earlier leaders left open.
     pub is_promoted: AtomicBool,
 }
 
@@ -85,7 +88,8 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Whether this node leads now. A request may be served if this holds at any moment after it arrived (R4).
+    /// Whether this node currently holds the leader's lease. A request may be served if this was true at any moment after
+    /// the request arrived (R4).
     pub fn holds_lease(&self) -> bool {
         self.time.monotonic_ns() < self.lease_until_ns.load(Ordering::SeqCst) && !self.is_over()
     }
@@ -94,7 +98,8 @@ impl Replica {
         self.lease_until_ns.fetch_max(until_ns, Ordering::SeqCst);
     }
 
-    /// Whether the tenure has ended. The outcome of every proposal that was not reported as committed is unknown.
+    /// Whether this node's tenure as leader has ended. If so, the outcome of every proposal that was not reported as
+    /// committed is unknown.
     pub fn is_over(&self) -> bool {
         self.is_over.load(Ordering::SeqCst)
     }

@@ -59,8 +59,8 @@ const POLICIES: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.re
      JOIN pg_namespace n ON n.oid = c.relnamespace LEFT JOIN pg_roles r ON r.oid = ANY (p.polroles) \
      ORDER BY c.oid, p.polname, r.rolname";
 
-/// Writes the statements for row security, auditing, owners and privileges, which follow all objects. `has` tells whether
-/// the dump contains a relation.
+/// Writes the dump's statements for row security, auditing, owners and privileges. They come after the definitions of all
+/// objects. `has` tells whether the dump contains a relation.
 pub async fn write(
     client: &Client,
     dump: &Dump,
@@ -164,8 +164,8 @@ pub fn write_model(
     On::whole(ObjectKind::Model, object).write(&known, owner, acl, out)
 }
 
-/// Writes the row policies. A condition for which `is_foreign` is true is replaced by `false`, because leaving out a
-/// restrictive policy would expose more rows.
+/// Writes the dump's row policies. `is_foreign` tells whether a condition names an object that the dump leaves out. Such a
+/// condition is replaced by `false`, because omitting a restrictive policy would expose more rows.
 pub async fn write_policies(
     client: &Client,
     has: impl Fn(&str) -> bool,

@@ -27,13 +27,14 @@ const PAUSED_GROUPS: &str = "SELECT quote_ident(name) FROM pg_catalog.ndb_consum
 const PAUSED_WEBHOOKS: &str =
     "SELECT name FROM pg_catalog.ndb_consumers WHERE kind = 'webhook' AND state = 'paused'";
 
-/// The statements of a dump for topics and consumers. Those for topics follow the table rows, and those for consumers
-/// follow all other definitions.
+/// The statements of a dump that create topics and consumers. Topics are created after the table rows are loaded, and
+/// consumers after all other definitions.
 #[derive(Default)]
 pub struct Events {
     pub topics: Script,
     pub consumers: Script,
-    /// The statements that set retention. They follow the consumers, whose positions may point to expired messages.
+    /// The statements that set retention. They run after the consumers are created, because a consumer's position may point
+    /// to expired messages.
     pub retention: Script,
 }
 

@@ -28,8 +28,8 @@ pub async fn tables(client: &Client) -> Result<Vec<String>> {
     Ok(rows.iter().map(|row| row.text(0).to_owned()).collect())
 }
 
-/// Writes the history of each system-versioned table in `tables`. It runs in the transaction that has read the rows. A
-/// table in `lost` gets an empty history.
+/// Dumps the history of each system-versioned table in `tables`. Call it in the transaction that has read the current rows.
+/// The unreadable tables that `lost` names get an empty history.
 pub async fn write(
     client: &Client,
     dump: &Dump,
@@ -86,7 +86,8 @@ pub async fn write(
     Ok(())
 }
 
-/// Returns the statements that turn check constraints back into periods. They must run after those constraints are created.
+/// Returns the statements that restore the `PERIOD FOR` definitions of tables. A dump first creates each period as a check
+/// constraint, so these statements must run after the constraints.
 pub async fn periods(client: &Client, dump: &Dump, tables: &[Table]) -> Result<Script> {
     let query = format!(
         "SELECT {TABLE}, quote_ident(period_name), quote_ident(start_column), quote_ident(end_column) FROM pg_catalog.ndb_periods ORDER BY 1"

@@ -50,8 +50,8 @@ impl Routines {
         })
     }
 
-    /// Returns the dependencies of the routines and of `views`, as pairs of an OID and the OID that it must follow. Each
-    /// view is given by its OID and its query.
+    /// Returns the dependencies that determine the dump order of routines and views. Each row has the OID of an object and
+    /// the OID of an object that it needs. `views` gives each view's OID and query.
     pub fn edges<'v>(&self, views: impl Iterator<Item = (&'v str, &'v str)>) -> Vec<Row> {
         let mut edges = self.dependencies.clone();
         for (view, query) in views {

@@ -45,8 +45,8 @@ pub struct Schema {
     /// The views and indexes, and the routines that need them.
     pub derived: Script,
     pub after: Script,
-    /// The statements that set the retention of time series. If they ran earlier, an expired row could be deleted before a
-    /// foreign key protects it.
+    /// The statements that set the retention of time series. They run after the foreign keys are created, so that no
+    /// referenced row is deleted as expired.
     pub retention: Script,
 }
 

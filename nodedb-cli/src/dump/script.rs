@@ -11,7 +11,7 @@ use anyhow::{Result, bail};
 
 use crate::split;
 
-/// Checked statements, in memory or in a file. Each `writeln!` on it writes one whole statement.
+/// A writer for the SQL text of a dump, in memory or in a file. It checks that each `writeln!` writes one whole statement.
 #[derive(Default, PartialEq)]
 pub struct Script<W = Vec<u8>>(W);
 

@@ -34,8 +34,8 @@ pub(super) fn initial(dump: &Dump) -> Result<Script> {
     Ok(out)
 }
 
-/// Wraps statements so that they run with `public` in the search path. They fail if they use an object of a role that owns
-/// nothing in the dump.
+/// Wraps statements so that they run with `public` in the search path. The wrapped statements may use only the objects of
+/// roles that own something in the dump, and fail otherwise.
 pub(super) async fn with_public(
     client: &Client,
     dump: &Dump,

@@ -17,10 +17,12 @@ const TRIGGERS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.re
 /// view, because the unquoted body of a routine may write to the view.
 pub const INSTEAD: &str = "SELECT tgrelid, pg_get_triggerdef(oid) FROM pg_trigger WHERE (tgtype & 64) <> 0 ORDER BY tgname";
 
-/// Writes the ordinary triggers to `early`. `is_dumped` tells whether the dump contains a relation.
+/// Writes the ordinary triggers to `early`, and returns the statements of the async triggers. `is_dumped` tells whether the
+/// dump contains a relation.
 ///
-/// Returns the statements of the async triggers, which must follow all owners and grants. An async trigger runs on its own
-/// as the owner of its table. So it is created only together with that owner, never for the role that loads the dump.
+/// The returned statements must run after all owners and grants are set. An async trigger runs in the background as its
+/// table's owner. So it is created only if the table has its original owner, and never runs as the role that loads the
+/// dump.
 pub async fn write(
     client: &Client,
     dump: &Dump,

@@ -7,7 +7,8 @@ use nodedb_server::client_schema::Column;
 
 use super::{NOTICE, Named, identifier, is_optional, quoted, schema_json, value_type};
 
-/// Keywords, and the names that the output and its traits use.
+/// The names that generated identifiers must avoid: Rust's keywords, and names that the generated code and its traits
+/// already use.
 #[rustfmt::skip]
 pub(super) const RESERVED: &[&str] = &[
     "abstract", "as", "async", "await", "become", "box", "break", "columns", "connect", "const", "continue", "crate", "do",

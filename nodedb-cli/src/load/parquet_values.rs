@@ -331,8 +331,8 @@ fn write_json(array: &dyn Array, row: usize, out: &mut String) -> Result<()> {
     Ok(())
 }
 
-/// Converts a value to the column type `to`. Text is cast. Any other value is refused if the conversion would lose
-/// something that a cast of its text would keep or refuse.
+/// Converts a value to the column type `to` without silent loss. Text is cast. Any other value is refused if converting it
+/// would lose information, unless a cast of its text form accepts the same loss.
 pub(super) fn exact(value: Value, to: &DataType) -> Result<Value> {
     let shown = |value: &Value| {
         let mut shown = String::new();

@@ -29,7 +29,7 @@ const COLUMN_PADDING: usize = 3;
 const PLAN_COLUMN: &str = "QUERY PLAN";
 const GAP: &str = "…";
 
-/// Whether each row is a block with one line per column.
+/// The setting for expanded display, in which each row is shown as a block with one line per column.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Expanded {
     #[default]

@@ -90,7 +90,7 @@ fn joined(format: Format, fields: impl Iterator<Item = Option<String>>) -> Strin
     }
 }
 
-/// Objects as one JSON array.
+/// Joins objects that are already formatted as JSON into one JSON array.
 pub fn json_array(objects: &[String]) -> String {
     match objects {
         [] => "[\n]\n".to_owned(),
@@ -157,7 +157,7 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     Cow::Owned(shown)
 }
 
-/// An error in psql's manner, with a caret under its position.
+/// Formats an error as psql does, with a caret under the error's position in the statement.
 pub fn failure(failure: &Failure, statement: &str) -> String {
     let mut out = format!("ERROR:  {} ({})\n", failure.message(), failure.sqlstate());
     if let Some(position) = failure.position() {
@@ -170,7 +170,7 @@ pub fn failure(failure: &Failure, statement: &str) -> String {
     out
 }
 
-/// A notice in psql's manner.
+/// Formats a notice as psql does.
 pub fn notice(notice: &nodedb_client::Notice) -> String {
     let (level, report) = (notice.level.name(), &notice.report);
     format!("{level}:  {}\n{}", report.message(), details(report))

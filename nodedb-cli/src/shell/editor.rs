@@ -79,7 +79,8 @@ impl Editor {
         Editor(Some(editor))
     }
 
-    /// Reads whole statements, beginning with `draft`. Ctrl-C gives an empty text, and Ctrl-D `None`.
+    /// Prompts for input until it consists of complete statements. The line starts out filled with `draft`. Returns an
+    /// empty text after Ctrl-C, and `None` after Ctrl-D.
     pub fn read(
         &mut self,
         prompt: &str,

@@ -89,7 +89,7 @@ impl Input<'_> {
         }
     }
 
-    /// Removes the unfinished statement before the last command.
+    /// Removes and returns the unfinished SQL statement that precedes the most recent shell command, such as `\g`.
     pub(super) fn take_pending(&mut self) -> Option<String> {
         let length = std::mem::take(&mut self.pending);
         let sql = self.text[self.at..self.at + length].trim_end().to_owned();
@@ -122,7 +122,7 @@ impl Input<'_> {
         Some(&self.text[start - moved..end - moved])
     }
 
-    /// The line on which the last piece began, from 1.
+    /// Returns the line number at which the most recently read statement or command began, counted from 1.
     pub(super) fn line(&self) -> usize {
         self.text[..self.began].matches('\n').count() + 1
     }

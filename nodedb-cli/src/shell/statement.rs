@@ -94,7 +94,7 @@ impl Shell {
         Ok(text)
     }
 
-    /// Runs an exchange, with progress and Ctrl-C, and shows the notices.
+    /// Transfers a request's data while showing progress and handling Ctrl-C. Also shows the server's notices.
     pub(super) async fn supervise(
         &mut self,
         sql: &str,

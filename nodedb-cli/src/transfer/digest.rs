@@ -11,7 +11,7 @@ use nodedb_types::{DataType, text};
 
 use super::Sink;
 
-/// How fractions are compared.
+/// The precision with which fractional numbers are compared between the source and the target of an import.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fractions {
     Exactly,

@@ -20,7 +20,8 @@ const PIECE_BYTES: usize = 256 << 10;
 const FOREIGN_ROUTINES: &str = "SELECT p.proname, r.rolname FROM pg_proc p JOIN pg_roles r ON r.oid = p.proowner \
     JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname = 'public' AND NOT r.rolsuper AND r.rolname <> current_user";
 
-/// A session that refuses the objects of other roles, so that none of them can capture a name (S3).
+/// A session on the server that a database is imported into. It refuses to use the objects of other roles, so that an
+/// imported name cannot resolve to one of them (S3).
 pub(super) struct Target(Client);
 
 impl Target {
@@ -33,8 +34,8 @@ impl Target {
         Ok(Target(client))
     }
 
-    /// Puts `public` into the search path. Fails if one of these statements could then call a routine of another role.
-    /// The server would refuse such a call too, but only after a part of the import.
+    /// Adds `public` to the search path. Fails if one of `statements` could then call another role's routine. Without this
+    /// check, the server would refuse the call only midway through the import.
     pub async fn use_public(&self, statements: impl Iterator<Item = &String>) -> Result<()> {
         let text = String::from_iter(statements.map(String::as_str));
         let text = text
@@ -80,8 +81,8 @@ impl Target {
         count(&self.0, table).await
     }
 
-    /// Returns the digest of a query's rows on the target, and an empty digest for the source's rows. `seconds` is the
-    /// query's time limit, or 0 for none.
+    /// Runs a query on the target and returns the digest of its rows. Also returns an empty digest with the same column
+    /// types, to be filled with the source's rows. `seconds` is the query's time limit, or 0 for none.
     pub async fn digest(
         &self,
         query: &str,

@@ -118,8 +118,8 @@ impl Rows {
         &self.notices
     }
 
-    /// A handle that stops the request. Unlike dropping the answer, that lets the caller learn whether a write has
-    /// taken effect.
+    /// Returns a handle that cancels the request. Dropping the rows also cancels it, but with the handle the caller can
+    /// still learn whether a write took effect.
     pub fn canceller(&self) -> Canceller {
         self.answer.canceller()
     }

@@ -289,8 +289,8 @@ impl RaftLog {
         }
     }
 
-    /// Changes the log's [`Marks`], and removes the segments that no entry needs. The result completes when that is
-    /// durable.
+    /// Changes the Raft log's metadata ([`Marks`]), and removes the segment files that no entry needs. The returned handle
+    /// completes when the change is durable.
     pub fn change_marks(&self, change: impl FnOnce(&mut Marks)) -> Durable {
         let state = &mut *lock(&self.0.state);
         let mut marks = state.marks.clone();
@@ -347,7 +347,8 @@ impl RaftLog {
         }
     }
 
-    /// The last entry up to `index` whose removal frees a segment.
+    /// Rounds `index` down to the last entry of a segment, so that purging up to it frees whole segment files. Returns
+    /// `None` if no segment would be freed.
     pub fn segment_end(&self, index: u64) -> Option<u64> {
         let state = lock(&self.0.state);
         let next = (index + 1).checked_sub(state.first)?;

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Entry, LogId, Position, Vote, decode, encode, invalid};
 
-/// The length with which a segment is created, so a shorter file is damaged. Its last record may extend beyond this length.
+/// The initial size of a Raft log segment file, in bytes. A shorter file is damaged. The last record may extend the file
+/// beyond this size.
 pub const SEGMENT_BYTES: u32 = 8 << 20;
 const MAGIC: [u8; 4] = *b"NDBR";
 const VERSION: u16 = 1;
@@ -66,7 +67,8 @@ pub fn create(dir: &Path, segment: u32) -> io::Result<File> {
     Ok(file)
 }
 
-/// Appends a record. `synced` bytes of its segment are known to be durable.
+/// Encodes a Raft log record and appends it to `out`. `synced` is the number of bytes of the segment that are known to be
+/// durable. It is stored in the record's header.
 pub fn put(record: &Record, synced: u32, mut out: Vec<u8>) -> Vec<u8> {
     let at = out.len();
     out.extend_from_slice(&[0; HEADER_BYTES]);
@@ -109,9 +111,11 @@ pub fn get(bytes: &[u8]) -> io::Result<Option<(Record, u32)>> {
     Ok(Some((decoded, record.len() as u32)))
 }
 
-/// Calls `each` with every record of a segment, with its offset and length, and returns the offset at which the records
-/// end. Reading stops at a torn write. The segment counts as damaged instead if a later record shows that those bytes had
-/// been synced.
+/// Calls `each` with every record of a segment file, its offset and its length. Returns the offset at which the records
+/// end.
+///
+/// An invalid record counts as a torn write and ends the segment. If a later record shows that it had been synced, the
+/// segment is damaged and the call fails.
 pub fn read(
     file: &Path,
     mut each: impl FnMut(Record, u32, u32) -> io::Result<()>,

@@ -58,16 +58,16 @@ pub enum Event {
 /// The Raft thread's interface to the server. No call may block.
 pub trait Host: Send + Sync {
     fn tell(&self, event: Event);
-    /// Takes a connection for [`crate::Handle::accept_relay`]. It counts as unauthenticated while `opening` lives,
-    /// and must be closed if `evicted` completes.
+    /// Hands the server a connection on which a follower relays a client, to be passed to [`crate::Handle::accept_relay`].
+    /// The connection counts as unauthenticated until `opening` is dropped. It must be closed if `evicted` completes.
     fn relay(&self, socket: std::net::TcpStream, opening: Opening, evicted: BoxFuture<'static, ()>);
-    /// The files of the open cores, if there are any.
+    /// Returns access to the node's data files for sending a snapshot, or `None` if the cores are not open.
     fn files(&self) -> Option<Box<dyn SnapshotFiles>>;
     /// The free bytes on the disk of the data directory.
     fn free_bytes(&self) -> u64;
 }
 
-/// The cores that are open.
+/// The state that the Raft thread shares with the node's running cores.
 pub struct Cores {
     pub replica: Arc<Replica>,
     pub clock: Arc<Clock>,
@@ -126,7 +126,7 @@ pub struct Shared {
     pub raft: OnceLock<Raft>,
     /// The last committed entry. Its `sequence` is not kept up to date.
     pub committed: watch::Sender<Position>,
-    /// The position after which new cores must be fed the log's entries.
+    /// The Raft log position from which delivery resumes when the cores are reopened. They need all entries after it.
     pub resumable: Mutex<Position>,
     pub cores: Mutex<Option<Arc<Cores>>>,
     pub progress: Progress,

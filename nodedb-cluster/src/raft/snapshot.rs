@@ -231,8 +231,8 @@ async fn refuse(shared: &Shared, why: &'static str, pause: Duration) -> io::Resu
     Ok(())
 }
 
-/// Handles the leader's notice that it has no room for the log that this node needs. A joining node stops, and a member
-/// tries again later.
+/// Handles the leader's notice that it lacks the disk space to keep the log that this node needs to catch up. A node that
+/// is still joining stops. An existing member tries again later.
 pub async fn abandoned(shared: &Shared) -> io::Result<Response> {
     let _alone = shared.snapshots.receiving.lock().await;
     let message = format!("node {} cannot catch up: {ABANDONED}", shared.id());
@@ -301,7 +301,7 @@ async fn copy_and_install(
     Ok(Response::Snapshot(response))
 }
 
-/// A snapshot that waits for the cores to be closed.
+/// A received Raft snapshot that is ready to be installed once the cores are closed.
 pub struct Install {
     shared: Arc<Shared>,
     position: Position,
@@ -335,7 +335,8 @@ pub async fn install(shared: &Arc<Shared>, position: Position) -> io::Result<()>
     installed.await.map_err(failed)?
 }
 
-/// Moves a complete snapshot into place, and removes one that cannot be resumed. It can be repeated after a crash.
+/// Finishes installing a fully received snapshot by moving its files into the data directory. A partial snapshot is removed
+/// unless its transfer can be resumed. The call is safe to repeat after a crash.
 pub fn complete(data_dir: &Path, log: &RaftLog) -> io::Result<()> {
     let (marker, incoming) = (marker(data_dir), incoming(data_dir));
     if marker.try_exists()? {

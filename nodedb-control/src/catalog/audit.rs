@@ -39,11 +39,12 @@ pub(crate) const COLUMNS: [(&str, DataType, bool); 11] = [
 pub(crate) const NUMBER: usize = 0;
 pub(crate) const HASH: usize = COLUMNS.len() - 1;
 
-/// The predicate that selects the sealed audit rows. Statements see only these rows.
+/// The SQL predicate that selects the sealed audit rows, which have been numbered and added to the hash chain. Statements
+/// see only these rows.
 pub const SEALED: &str = "number > 0";
 
-/// Returns the audit log's table as statements read it. It has no primary key, because its rows are not placed by the hash
-/// of their key and so cannot be looked up by it.
+/// Returns the definition of the audit log table that queries use. It declares no primary key, because audit rows are not
+/// sharded by key hash and so cannot be looked up by key.
 pub fn table() -> Arc<Collection> {
     let own = system::collection(AUDIT);
     Arc::new(Collection {
@@ -56,11 +57,12 @@ pub fn table() -> Arc<Collection> {
 /// Most rows that a full log removes at a time.
 const REMOVED_ROWS_MAX: i64 = 4096;
 
-/// The placement of sealed audit rows in the shards, and the capacity of the audit log.
+/// The capacity of the audit log, and the assignment of its sealed rows to shards. A row is sealed once it is numbered and
+/// added to the hash chain.
 ///
-/// Sealed rows first fill a quarter of the row ids of shard 0, which also holds all unsealed rows. Then they fill three
-/// quarters of each other shard. When the log is full, it wraps around to shard 0 and removes its oldest rows. The spare
-/// ids are for deleted rows that a snapshot still reads.
+/// Sealed rows first use a quarter of the row ids of shard 0, which also holds all unsealed rows. Then they use three
+/// quarters of the ids of each other shard. The spare ids are for deleted rows that a snapshot still reads. A full log
+/// wraps around to shard 0 and removes its oldest rows.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Layout {
     shards: i64,
@@ -84,19 +86,20 @@ impl Layout {
         (self.quarter / 2).clamp(2, REMOVED_ROWS_MAX)
     }
 
-    /// The number of the oldest row of a log whose newest row is `last`.
+    /// Returns the number of the oldest audit row that is kept when the newest row has the number `last`.
     pub fn first_kept(self, last: i64) -> i64 {
         let excess = (last - self.rows_max()).max(0);
         1 + (excess + self.step() - 1) / self.step() * self.step()
     }
 
-    /// Whether the server warns at this row that the log will soon be full.
+    /// Whether the server should warn that the audit log is nearly full when it adds the row with this number.
     pub fn warns_at(self, number: i64) -> bool {
         let last_tenth = self.rows_max() - self.rows_max() / 10..self.rows_max();
         last_tenth.contains(&number) && number % self.step() == 0
     }
 
-    /// If adding the row `number` removes old audit rows, returns the unsealed row that records the removal (W4).
+    /// Returns a new, unsealed audit row that records the removal of old audit rows (W4). Returns `None` if adding the row
+    /// `number` removes none.
     pub fn removal_at(self, number: i64, now_us: i64) -> Option<Vec<Value>> {
         let (first, end) = (self.first_kept(number - 1), self.first_kept(number));
         let text = |text: &str| Value::Text(text.to_owned());

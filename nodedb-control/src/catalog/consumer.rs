@@ -158,8 +158,8 @@ pub fn shown(name: &RelationName) -> String {
     }
 }
 
-/// A placeholder for [`Stream::created`], for a feed that begins when its creating transaction commits. The commit's
-/// timestamp then replaces it in the catalog. At startup, that timestamp is read from the version of the catalog row.
+/// A placeholder for [`Stream::created`] in a consumer's feed whose creating transaction has not committed yet. At commit
+/// it is replaced by the commit timestamp. At startup it is replaced by the version of the feed's catalog row.
 pub const AT_COMMIT: CommitTs = CommitTs(0);
 
 /// Returns the internal name of a consumer's feed. It contains NUL, so it cannot collide with an identifier. The names sort
@@ -176,7 +176,7 @@ pub fn is_feed(stream: &Stream) -> bool {
     stream.name.starts_with('\0')
 }
 
-/// The feeds of a consumer, in the order of its tables.
+/// Returns a consumer's feeds (its internal change streams), in the order of the tables that it reads.
 pub fn feeds(catalog: &Snapshot, consumer: CollectionId) -> Vec<Arc<Stream>> {
     let prefix = feed_prefix(consumer);
     let feeds = catalog.all_feeds();
@@ -195,7 +195,8 @@ impl Snapshot {
     }
 }
 
-/// Returns the catalog with `commit_ts` as the start of each feed that the committing transaction has created.
+/// Returns the catalog with `commit_ts` as the start of every consumer feed (internal change stream) that the committing
+/// transaction has created.
 pub(super) fn with_committed(catalog: Snapshot, commit_ts: CommitTs) -> Snapshot {
     let new = catalog.all_feeds().filter(|feed| feed.created == AT_COMMIT);
     new.fold(catalog.clone(), |next, feed| {

@@ -29,7 +29,8 @@ pub fn split_key(key: &Value) -> Result<(DatabaseId, u32)> {
     })
 }
 
-/// The key of a name in `sys.names`. No name of the default database begins with two NULs.
+/// Returns the key of a name in `sys.names`. Outside the default database, the name is prefixed with two NULs and the
+/// database id. No name in the default database begins with two NULs, so keys cannot collide.
 pub fn name_key(database: DatabaseId, name: &str) -> String {
     match database {
         DatabaseId::DEFAULT => name.to_owned(),

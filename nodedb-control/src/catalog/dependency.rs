@@ -122,11 +122,11 @@ pub struct Edge {
     pub required: Address,
 }
 
-/// Returns the edges from an object's direct dependents. A table's own parts are dropped with it and are left out. Its
-/// change streams are included, because they have their own readers.
+/// Returns the dependency edges from the objects that directly depend on `required`. For a table, this includes its change
+/// streams, but not the other parts that are always dropped with it.
 ///
-/// For a part of a table, only the edges of literals that name it are returned. The dependents of a column are found by
-/// binding, and passed to `ddl::cascade`.
+/// For a part of a table, only definitions that name it in a literal are returned. The dependents of a column are found by
+/// binding instead, and passed to `ddl::cascade`.
 pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
     let mut indirect = Vec::new();
     let mut dependents = match required {
@@ -158,8 +158,8 @@ pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
     direct.chain(indirect).collect()
 }
 
-/// Returns the transitive closure of `edges`, depth first, with one edge for each dependent. It leaves out the edges from
-/// `targets`, and from the parts of a table that is dropped as a whole.
+/// Follows dependency `edges` transitively, depth first, and returns one edge for each dependent object. It omits the
+/// dependents that are in `targets`, and the parts of a table that is itself dropped.
 pub fn closure(catalog: &Snapshot, edges: Vec<Edge>, targets: &[Address]) -> Vec<Edge> {
     let (mut all, mut seen) = (Vec::new(), BTreeSet::new());
     let mut next: Vec<Edge> = edges.into_iter().rev().collect();
@@ -210,7 +210,8 @@ fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Address> {
         .collect()
 }
 
-/// Returns the objects, materialized views and policies of other tables that refer to a relation.
+/// Returns everything that refers to a relation: catalog objects such as views and routines, materialized views, and the
+/// policies of other tables.
 pub(super) fn readers(catalog: &Snapshot, relation: &RelationName) -> Vec<Address> {
     let objects = catalog.all_objects().filter(|o| o.requires(relation));
     let mut all: Vec<Address> = objects

@@ -55,8 +55,8 @@ impl Footprints {
         self.credit.store(bytes, Relaxed);
     }
 
-    /// Deducts `bytes` from the amount of definitions that may be added before all are counted again. Returns false if that
-    /// credit is too small.
+    /// Deducts `bytes` from the credit for new catalog definitions. While credit remains, the catalog's total size need not
+    /// be measured again. Returns false if too little is left.
     pub fn spend_credit(&self, bytes: usize) -> bool {
         let rest = |credit: usize| (credit > bytes).then(|| credit - bytes);
         self.credit.fetch_update(Relaxed, Relaxed, rest).is_ok()
@@ -161,8 +161,8 @@ pub fn replaced(before: &Snapshot, change: &Change) -> Option<Change> {
     }
 }
 
-/// Strips from a change the parts that a dump would not contain: dropped columns, and ids that a table rewrite replaces.
-/// Use the result only to measure its size.
+/// Returns a copy of a catalog change without the parts that a dump would omit: dropped columns, and the ids that a table
+/// rewrite replaces. Use the copy only to measure its size.
 pub fn as_dumped(change: &Change) -> Change {
     const NO_ID: CollectionId = CollectionId(0);
     match change {

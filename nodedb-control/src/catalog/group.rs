@@ -72,7 +72,8 @@ impl Snapshot {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Position {
-    /// The next offset of a partition, or the next commit of a stream. For a stream, 0 is its beginning.
+    /// Where the consumer group reads next: an offset in a topic's partition, or a commit timestamp in a change stream. For
+    /// a stream, 0 means its beginning.
     pub next: i64,
     /// The number of the last consumed event in the commit `next`, or 0 if there is none.
     pub events: i64,

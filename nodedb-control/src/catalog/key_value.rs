@@ -16,7 +16,7 @@ pub const TTL: &str = "ttl";
 /// `interval` it is earlier.
 pub const DURABILITY: &str = "durability";
 
-/// Whether commands on the table are answered before they are durable.
+/// Whether writes to the key-value table are acknowledged before they are durable (`durability = 'interval'`).
 pub fn is_lazy(collection: &Collection) -> bool {
     let mut options = collection.options.iter();
     options.any(|(name, value)| name == DURABILITY && value == "interval")
@@ -99,8 +99,9 @@ pub fn change(collection: &mut Collection, old: &Collection) -> Result<()> {
     apply(collection, false)
 }
 
-/// Removes the option `ttl` if it no longer describes the default of `expires_at`: the column was dropped or renamed,
-/// or has another type or default. A table that is created with the option would get that default again.
+/// Removes the table option `ttl` if it no longer matches the default of `expires_at`. That happens when the column is
+/// dropped or renamed, or gets another type or default. Otherwise a table recreated from these options would get the old
+/// default back.
 pub fn drop_void_ttl(collection: &mut Collection) {
     let default = collection.expiry();
     let default = default.and_then(|at| collection.columns[at].default.clone());

@@ -15,7 +15,7 @@ use super::dependency::{Address, Part};
 use super::object::Kind;
 use super::{Snapshot, serial};
 
-/// A literal in a stored definition.
+/// A reference from a stored definition to another object, through a literal such as `'t'::regclass`.
 #[derive(PartialEq)]
 pub struct Reference {
     /// The definition that contains the literal. It must be dropped if the named object is dropped.
@@ -77,7 +77,7 @@ fn is_serial(default: &str) -> bool {
     2 * default.matches("nextval('").count() == default.matches('\'').count()
 }
 
-/// The literals of all definitions in a snapshot.
+/// Returns all literals that name an object, such as `'t'::regclass`, in the definitions of a catalog snapshot.
 pub fn references(catalog: &Snapshot) -> Vec<Reference> {
     let mut all = References::default();
     for table in catalog.all_collections() {
@@ -107,7 +107,8 @@ pub fn references(catalog: &Snapshot) -> Vec<Reference> {
     all.0
 }
 
-/// Returns the definitions outside `required` that name it, or one of its parts, in a literal.
+/// Returns the definitions that name `required` or one of its parts in a literal such as `'t'::regclass`. Definitions that
+/// belong to `required` itself are left out.
 pub(super) fn dependents(catalog: &Snapshot, required: &Address) -> Vec<Address> {
     let required = std::slice::from_ref(required);
     let is_dependent = |reference: &Reference| {
@@ -172,8 +173,8 @@ impl Snapshot {
         Some(Address::part(&table.name, Part::Constraint, &name))
     }
 
-    /// Rewrites the object literals of an expression for storage, so that they keep naming the objects that they name under
-    /// this snapshot's search path.
+    /// Prepares an expression for storage by resolving literals such as `'t'::regclass` with this snapshot's search path.
+    /// The stored literals then name the same objects under any search path.
     pub(super) fn with_stored_literals(&self, expression: Expr) -> Result<Expr> {
         let mut edits = Edits::default();
         Edits::default().text_with(&expression, &mut |part| {

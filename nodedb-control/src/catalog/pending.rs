@@ -27,10 +27,11 @@ pub enum Change {
     MakeCollection(Arc<Collection>),
     DropCollection(CollectionId),
     ChangeCollection(Arc<Collection>),
-    /// The transaction has filled a collection with rows that were committed earlier. Older snapshots cannot see them
-    /// there.
+    /// The transaction has copied already committed rows into this collection. Snapshots from before the copy cannot see
+    /// them in it.
     FillCollection(CollectionId),
-    /// The cores have received a new definition of a collection. This is the old definition, which a rollback restores.
+    /// Records that the cores have received a new definition of a collection. It holds the old definition, which a rollback
+    /// restores.
     Redefine(Arc<Collection>),
     /// Creates a collection without a name. It holds the entries of a unique index, a table's history, or copied rows.
     MakeHidden(CollectionId),
@@ -39,7 +40,8 @@ pub enum Change {
     MakeHiddenIndex(IndexId),
     /// The table of a change stream was truncated, rewritten or given other columns.
     Stream(PendingEvent),
-    /// Adds a consumer's feed, or moves it to another collection. `undo` is the step that the cores run after a rollback.
+    /// Adds a consumer's feed (its internal change stream), or moves the feed to another collection. `undo` is the step
+    /// that the cores run after a rollback.
     PutFeed {
         feed: Arc<Stream>,
         undo: Option<SchemaStep>,
@@ -74,7 +76,7 @@ pub enum Change {
 pub enum Leftover {
     OfCores(SchemaStep),
     Values(Arc<Values>),
-    /// The event emission of a collection, which is stopped unless the collection still has a stream.
+    /// A collection that must stop emitting change events, unless it still has a change stream.
     Events(CollectionId),
 }
 
@@ -220,7 +222,8 @@ impl Pending {
         filled.collect()
     }
 
-    /// The event that each change stream gets with the commit.
+    /// Returns the table events, such as a truncation, that the commit will add to change streams. Each stream gets only
+    /// its latest one.
     pub fn stream_events(&self) -> Vec<PendingEvent> {
         let mut events: Vec<PendingEvent> = Vec::new();
         for (_, change) in self.changes.borrow().iter() {

@@ -43,7 +43,7 @@ impl Published {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Completes with the first change after this call.
+    /// Returns a future that completes at the first change of this database's catalog after the call.
     pub fn changed(&self) -> Notified<'_> {
         self.changed.notified()
     }
@@ -120,7 +120,7 @@ impl Catalogs {
         &self.default
     }
 
-    /// A snapshot in which to look up roles and databases.
+    /// Returns a catalog snapshot for looking up roles and databases, which are the same in all catalogs of the node.
     pub fn shared(&self) -> Arc<Snapshot> {
         self.default.load()
     }
@@ -142,7 +142,7 @@ impl Catalogs {
             .collect()
     }
 
-    /// Completes with the first change of any catalog after this call.
+    /// Returns a future that completes at the first change of any database's catalog after the call.
     pub fn changed(&self) -> Notified<'_> {
         self.changed.notified()
     }

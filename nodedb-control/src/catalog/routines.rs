@@ -23,7 +23,7 @@ use super::object::{Kind, Object};
 use super::snapshot::{SessionCatalog, SessionTables};
 
 impl Snapshot {
-    /// The overloads of a name.
+    /// Iterates over all functions and procedures (overloads) with this name.
     pub fn routines_named<'a>(
         &'a self,
         name: &'a RelationName,
@@ -50,7 +50,7 @@ impl Snapshot {
         self.all_objects().filter_map(Object::as_routine)
     }
 
-    /// The routines that a name can mean, in the order of the search path.
+    /// Returns the routines that a call of this name could refer to, in search path order.
     pub fn routines_called(&self, schema: Option<&str>, name: &str) -> Result<Vec<Arc<Routine>>> {
         self.check_uses(schema)?;
         let names = match schema {
@@ -91,7 +91,8 @@ impl Snapshot {
     }
 
     /// Qualifies the routine calls in an expression with their schemas, for storage in a table's or a domain's definition
-    /// (Q2). Fails with 42501 if it names a schema that the role may not use, because stored names are not checked again.
+    /// (Q2). Fails with 42501 if the expression names a schema that the role may not use, because stored names are not
+    /// checked again.
     pub fn with_routine_schemas(&self, expression: &Expr) -> Result<Expr> {
         self.check_schemas_in(expression)?;
         let (mut is_changed, mut checked) = (false, Ok(()));
@@ -213,13 +214,14 @@ pub(super) fn callers(catalog: &Snapshot, id: CollectionId, names: &[&str]) -> V
     search(catalog, None, id, names)
 }
 
-/// Returns the definitions that a new or renamed routine would affect: one of their calls would now resolve to it, or
-/// become ambiguous.
+/// Returns the stored definitions with a call that would now resolve to the new or renamed `routine`, or would become
+/// ambiguous because of it.
 pub fn captured_by(catalog: &Snapshot, before: &Snapshot, routine: &Routine) -> Vec<Address> {
     search(catalog, Some(before), routine.id, &[&*routine.name])
 }
 
-/// The definitions that call functions of these names, and can be bound in `before` but no longer in `catalog`.
+/// Returns the stored definitions that call one of the functions in `names` and no longer bind. They bind in the catalog
+/// `before`, but not in `catalog`.
 pub fn broken_callers(catalog: &Snapshot, before: &Snapshot, names: &[&str]) -> Vec<Address> {
     // No routine has this id.
     search(catalog, Some(before), CollectionId(0), names)

@@ -55,7 +55,7 @@ pub struct Schedule {
     pub name: RelationName,
     pub access: Access,
     pub timing: Timing,
-    /// The time at which the schedule got its current timing, in seconds since 1970. Only later times are due.
+    /// The time at which the schedule's timing was last set, in seconds since 1970. Runs are due only after this time.
     pub since: i64,
     pub missed: Missed,
     pub timeout_us: Option<i64>,
@@ -72,8 +72,8 @@ impl Schedule {
         self.timing.next(last.unwrap_or(self.since).max(self.since))
     }
 
-    /// Chooses the due time to handle at `now`, given that `next` has passed. Also returns whether the statement runs for
-    /// that time.
+    /// Applies the schedule's policy for missed runs once the due time `next` has passed. Returns the due time to handle at
+    /// `now`, and whether to run the statement for that time.
     pub fn choose(&self, next: i64, now: i64) -> (i64, bool) {
         if self.missed == Missed::All {
             return (next, true);

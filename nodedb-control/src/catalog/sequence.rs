@@ -67,13 +67,13 @@ impl State {
 /// The result of one call of `nextval`.
 pub struct Taken {
     pub value: i64,
-    /// The number of the call.
+    /// The serial number of this call among all calls on the sequence.
     pub call: u64,
     /// The sequence's position before the call.
     pub before: Position,
 }
 
-/// A range of sequence values that is reserved once its row is on disk.
+/// A range of sequence values to reserve. The reservation takes effect when it is written to disk.
 pub(crate) struct Reservation {
     pub position: Position,
     covered: u64,
@@ -148,7 +148,7 @@ impl Values {
         state.covered.saturating_sub(state.calls)
     }
 
-    /// The next value.
+    /// Advances the sequence and returns its next value, as `nextval` does.
     pub fn next(&self, definition: &Sequence) -> Result<Taken> {
         let mut state = self.lock();
         state.follow(definition);
@@ -166,7 +166,7 @@ impl Values {
         })
     }
 
-    /// Moves the sequence to a position, and returns the number of this call.
+    /// Moves the sequence to `position`. This counts as a call on the sequence, and its serial number is returned.
     pub fn set(&self, position: Position) -> u64 {
         let mut state = self.lock();
         state.uncover();
@@ -186,8 +186,8 @@ impl Values {
         }
     }
 
-    /// Returns whether the calls up to `call` are reserved, and whether the caller must now renew the reservation in the
-    /// background. After renewing, the caller calls [`Values::end_renewal`].
+    /// Returns two flags: whether the sequence's reservation covers all calls up to number `call`, and whether the caller
+    /// must now renew the reservation in the background. After renewing, the caller calls [`Values::end_renewal`].
     pub(crate) fn coverage(&self, call: u64) -> (bool, bool) {
         let mut state = self.lock();
         let left = state.covered.saturating_sub(state.calls);
@@ -201,7 +201,8 @@ impl Values {
         self.lock().is_renewing = false;
     }
 
-    /// Computes the next reservation. Returns `None` if the current one already covers `call`.
+    /// Computes the next range of sequence values to reserve. Returns `None` if the current reservation already covers call
+    /// number `call`.
     pub(crate) fn plan(
         &self,
         definition: &Sequence,

@@ -45,8 +45,8 @@ pub fn kept(schema: Option<&str>, name: &str) -> RelationName {
     RelationName::new(schema.unwrap_or(PUBLIC), name)
 }
 
-/// Returns the sequences that a column default calls, and the default's text with their names in stored form. `meant`
-/// resolves an optional schema and a name to a relation.
+/// Finds the sequences that a column default calls. Returns their names, and the default's text rewritten to use the
+/// resolved names. `meant` resolves an optional schema and a name to a relation.
 pub fn called(
     default: &str,
     meant: impl Fn(Option<&str>, &str) -> RelationName,

@@ -199,7 +199,7 @@ impl Snapshot {
         nodedb_query::find_relation(&self.path, schema, name, is_seen)
     }
 
-    /// The name that a new relation gets. 3F000 when there is no schema for it.
+    /// Resolves the name of a relation that is about to be created. Fails with 3F000 if there is no schema to create it in.
     pub fn new_relation(&self, name: &ast::ObjectName) -> Result<RelationName> {
         let (schema, name) = name::relation(name)?;
         let failed = |message: String| Err(Failure::new(SqlState::InvalidSchemaName, message));
@@ -360,23 +360,24 @@ impl Snapshot {
         next
     }
 
-    /// Makes a reloaded catalog the successor of `before`, by copying the timestamps that `with_filled` has recorded there.
+    /// Prepares a reloaded catalog to replace `before`. It copies the timestamps that `with_filled` has recorded in
+    /// `before`.
     #[must_use]
     pub fn succeeding(mut self, before: &Snapshot) -> Snapshot {
         self.filled = before.filled.clone();
         self
     }
 
-    /// Records that these collections were filled in separate commits, and were published by a transaction that committed
-    /// at `at`.
+    /// Records that these collections were filled outside of their transaction, as in a table rewrite. `at` is the commit
+    /// timestamp of the transaction that published them.
     #[must_use]
     pub fn with_filled(mut self, ids: &[CollectionId], at: CommitTs) -> Snapshot {
         self.filled.extend(ids.iter().map(|id| (*id, at)));
         self
     }
 
-    /// Whether the collection was filled and published after `snapshot`. A transaction with that snapshot cannot see the
-    /// rows that it should see there.
+    /// Whether the collection was filled (as in a table rewrite) and published after `snapshot`. If so, a read at that
+    /// snapshot would miss rows.
     pub fn is_filled_after(&self, id: CollectionId, snapshot: CommitTs) -> bool {
         self.filled.get(&id).is_some_and(|at| *at > snapshot)
     }
@@ -439,7 +440,7 @@ impl Snapshot {
         self
     }
 
-    /// The committed changes of a stream's table.
+    /// Returns the committed schema changes (`truncate` and `reset` events) of a change stream's table.
     pub fn history(&self, stream: StreamId) -> History {
         self.histories.get(&stream).cloned().unwrap_or_default()
     }
@@ -660,7 +661,7 @@ impl Snapshot {
         self.streams.values().filter(|stream| !is_feed(stream))
     }
 
-    /// The hidden streams of consumers.
+    /// Iterates over all feeds, the hidden change streams from which consumers read.
     pub fn all_feeds(&self) -> impl Iterator<Item = &Arc<Stream>> {
         self.streams.values().take_while(|stream| is_feed(stream))
     }
@@ -682,17 +683,18 @@ pub trait SessionTables: Send + Sync {
     fn table(self: Arc<Self>, name: &str, reader: &SessionCatalog)
     -> Option<Arc<dyn VirtualTable>>;
 
-    /// See [`Catalog::counters`].
+    /// Returns the node's counters for an object, as columns of the statistics views. See [`Catalog::counters`].
     fn counters(&self, _of: Counted<'_>, _reader: &SessionCatalog) -> Fields {
         Fields::new()
     }
 
-    /// See [`Catalog::state`].
+    /// Returns the rows of a view of the node's state, as the session with this process id sees them. See
+    /// [`Catalog::state`].
     fn state(&self, _view: StateView, _process_id: i32, _reader: &SessionCatalog) -> Vec<Fields> {
         Vec::new()
     }
 
-    /// See [`Catalog::now_us`].
+    /// Returns the node's current time in microseconds since 1970. See [`Catalog::now_us`].
     fn now_us(&self) -> i64 {
         0
     }
@@ -707,7 +709,7 @@ pub trait SessionTables: Send + Sync {
     }
 }
 
-/// A snapshot as one session sees it.
+/// A catalog snapshot as one session sees it.
 pub struct SessionCatalog {
     pub snapshot: Arc<Snapshot>,
     pub settings: Vec<Setting>,

@@ -28,7 +28,8 @@ pub struct Captured {
 }
 
 impl Snapshot {
-    /// The tables of a stream in the order of its definition; none if there is no such stream.
+    /// Returns the tables that a change stream captures, in the order of the stream's definition. The list is empty if
+    /// there is no such stream.
     pub fn captured(&self, name: &str) -> Vec<Captured> {
         let Some(first) = self
             .stream(name)
@@ -102,7 +103,8 @@ fn check_privileges(
     }
 }
 
-/// Whether the role has SELECT on the table, on the stream or on this part of the table.
+/// Whether the role may read `part` of a table, such as a column, through a change stream. It needs `SELECT` on the table,
+/// on the stream or on that part.
 pub fn may_read(who: &Authority, stream: &Stream, table: &Collection, part: Part) -> bool {
     let access = &table.access;
     let parts = [part, Part::Stream(stream.id)];

@@ -30,8 +30,8 @@ use super::object::Object;
 use super::pending::Pending;
 use super::{Snapshot, system};
 
-/// Columns of `sys.stream_history`. The key is the stream's id times 2^32 plus the entry's number.
-/// The columns after `event` are those of `sys.collections`. The definition also has the table's `types`.
+/// The columns of `sys.stream_history`. The key is the stream's id times 2^32 plus the entry's number. The columns after
+/// `event` hold the table's definition as in `sys.collections`, extended with the table's `types`.
 pub(super) const COLUMNS: [(&str, DataType, bool); 8] = [
     ("id", DataType::Int8, true),
     ("event", DataType::Text(None), true),
@@ -43,30 +43,30 @@ pub(super) const COLUMNS: [(&str, DataType, bool); 8] = [
     ("columns", DataType::Jsonb, true),
 ];
 
-/// Number of a stream's first entry.
+/// The number of the first entry in a change stream's history.
 pub const FIRST_NUMBER: u32 = 1;
 
-/// A committed change of a stream's table.
+/// An entry in a change stream's history: one committed schema change of the stream's table.
 #[derive(Clone, Debug)]
 pub struct Entry {
     /// The entry's number in its stream's history. The numbers have no gaps.
     pub number: u32,
     pub event: TableEvent,
     pub commit_ts: CommitTs,
-    /// The table before the transaction, with its privileges.
+    /// The table's definition and privileges before the transaction that changed it.
     pub before: Arc<Collection>,
     /// The user-defined types of the table's columns, as they were before the change. They may have been changed or dropped
     /// since.
     pub types: Vec<Arc<UserType>>,
 }
 
-/// The entries that a stream keeps, oldest first.
+/// The retained schema changes of a change stream's table, oldest first.
 pub type History = Arc<[Entry]>;
 
 /// An entry of a stream's history whose transaction has not committed yet.
 #[derive(Clone, Debug)]
 pub struct PendingEvent {
-    /// The stream, pointing to the collection that holds the rows after the change.
+    /// The change stream. It refers to the collection that holds the table's rows after the schema change.
     pub stream: Arc<Stream>,
     pub(crate) number: u32,
     pub(crate) event: TableEvent,
@@ -83,7 +83,7 @@ pub(crate) fn key(stream: StreamId, number: u32) -> Value {
     Value::Int8((i64::from(stream.0) << 32) | i64::from(number))
 }
 
-/// How many old entries are deleted when one is added.
+/// Returns how many of the oldest entries must be deleted from a stream's history when a new entry is added.
 pub(crate) fn surplus(history: &[Entry]) -> usize {
     let mut columns = 0;
     let newest_first = history.iter().rev().take(STREAM_TABLE_EVENTS_MAX - 1);
@@ -166,12 +166,12 @@ pub(super) fn with_committed(
     catalog
 }
 
-/// The stream id under which [`Commits`] lists every schema change. Live queries wait for these commits, because one
-/// transaction may both restrict a role and write rows.
+/// A placeholder stream id under which [`Commits`] lists every schema change. Live queries wait for these commits, because
+/// one transaction may both reduce a role's access and write rows.
 pub const ANY_STREAM: StreamId = StreamId(u32::MAX);
 
-/// The commits whose stream history entries are not published in the catalog yet. Each is listed by its stream and a
-/// timestamp below its commit timestamp.
+/// Tracks the commits whose stream history entries are not yet published in the catalog. For each commit it holds the
+/// stream's id and a lower bound of the commit timestamp.
 #[derive(Default)]
 pub struct Commits(watch::Sender<BTreeSet<(StreamId, CommitTs)>>);
 

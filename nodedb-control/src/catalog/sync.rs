@@ -29,8 +29,8 @@ use serde_json::{Value as Json, json};
 
 use super::Snapshot;
 
-/// The columns of `sys.sync`. In a row of stamps, `time_us` is the version of the synced row. A row with `expires` set is
-/// deleted after a retention period.
+/// The columns of `sys.sync`. In a row that holds stamps (the merge metadata of a synced row), `time_us` is the synced
+/// row's version. A row with `expires` set is deleted after a retention period.
 pub(crate) const COLUMNS: [(&str, DataType, bool); 4] = [
     ("key", DataType::Bytea, true),
     ("time_us", DataType::Int8, true),
@@ -99,7 +99,8 @@ pub fn shortened(part: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Returns the `sys.sync` key under which the sync stamps of a table row are stored. `row_key` is the row's encoded key.
+/// Returns the `sys.sync` key under which a table row's stamps (its merge metadata) are stored. `row_key` is the row's
+/// encoded key.
 pub fn stamps_key(database: DatabaseId, table: &Collection, row_key: &[u8]) -> Vec<u8> {
     let epoch = table.properties.synced.as_ref().map_or(0, |own| own.epoch);
     Kind::Stamps.key(
@@ -109,12 +110,12 @@ pub fn stamps_key(database: DatabaseId, table: &Collection, row_key: &[u8]) -> V
     )
 }
 
-/// The bit of a table's sync epoch which says that its stamps are spread over the shards. Epochs from before that feature
-/// lack the bit, and their stamps stay on shard 0.
+/// A flag bit in a table's sync epoch. If it is set, the table's stamps (the merge metadata of its rows) are spread over
+/// all shards. Older epochs lack the bit and keep their stamps on shard 0.
 pub const SPREAD_EPOCH: u64 = 1 << 62;
 
-/// Returns the shard that stores the `sys.sync` row with this key. Stamps are usually on the same shard as the table row
-/// that they describe.
+/// Returns the shard that stores the `sys.sync` row with this key. A table row's stamps (its merge metadata) are usually on
+/// the same shard as that row.
 pub fn shard_of(key: &[u8], seed: u64, shards: u16) -> ShardId {
     let stamps = Kind::parse(key).filter(|(kind, ..)| *kind == Kind::Stamps);
     match stamps.and_then(|(.., rest)| rest.split_first_chunk()) {
@@ -137,7 +138,7 @@ pub struct Conflict {
     /// The id of the replica that made the write. Empty if the server made it.
     pub replica: String,
     pub role: u32,
-    /// Whether `role` itself pushed exactly this value.
+    /// Whether the conflicting value is exactly what `role` pushed. A trigger or a schema change can make it differ.
     pub is_pushed: bool,
     pub written_us: u64,
     pub detail: Option<String>,

@@ -637,7 +637,7 @@ pub fn index_row(i: &Index) -> Result<Vec<Value>> {
     ])
 }
 
-/// Decodes a row of `sys.indexes`. An index has such a row only once it is public.
+/// Decodes a row of `sys.indexes`. An index gets its row only when it is built and ready for queries.
 pub fn read_index(row: &[Value]) -> Result<Index> {
     let bad = || corrupt("sys.indexes");
     let [id, name, collection, method, columns, class, options] = row else {

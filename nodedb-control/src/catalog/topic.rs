@@ -169,7 +169,7 @@ pub struct Message {
     pub partition: u16,
     pub offset: i64,
     pub key: Option<String>,
-    /// The text of a `jsonb` value.
+    /// The message's `jsonb` payload, as text.
     pub value: Option<String>,
     pub published_us: i64,
 }

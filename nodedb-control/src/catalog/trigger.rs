@@ -20,7 +20,7 @@ const CONSTRAINTS: [(&str, ReferenceTiming); 3] = [
     ("deferred", ReferenceTiming::Deferred),
 ];
 
-/// Adds the member `triggers` to a definition, unless there are none.
+/// Stores `triggers` in the JSON definition of a table or a view, under the key `triggers`. Does nothing if there are none.
 pub(super) fn put(definition: &mut Map<String, Json>, triggers: &Triggers) {
     let encode = |trigger: &Arc<Trigger>| {
         let constraint = CONSTRAINTS
@@ -49,7 +49,7 @@ pub(super) fn put(definition: &mut Map<String, Json>, triggers: &Triggers) {
     }
 }
 
-/// The triggers of a definition; `None` if they are corrupt.
+/// Reads the triggers from the JSON definition of a table or a view. Returns `None` if they are corrupt.
 pub(super) fn member(definition: &Json) -> Option<Triggers> {
     match definition.get("triggers") {
         None => Some(Vec::new()),
@@ -93,8 +93,8 @@ fn decode(json: &Json) -> Option<Arc<Trigger>> {
     }))
 }
 
-/// Removes the triggers whose function no longer exists from a catalog. The end of a session drops the triggers of its
-/// temporary functions, but a crash does not. Ids are never reused, so such triggers can stay in the stored rows.
+/// Returns the catalog without the triggers whose function no longer exists. A crash leaves such triggers behind if their
+/// function was temporary. They can safely stay in the stored rows, because function ids are never reused.
 pub(crate) fn without_orphans(catalog: Snapshot) -> Snapshot {
     let built_in = nodedb_expr::routine::library().map(|routine| routine.id);
     let mut routines: BTreeSet<_> = built_in.collect();
@@ -124,8 +124,7 @@ pub(crate) fn without_orphans(catalog: Snapshot) -> Snapshot {
 
 /// Renames a column in a trigger's `WHEN` condition. Returns `None` if the condition does not name that column.
 ///
-/// A condition has no subqueries and two relations with the same columns, so every column in it is `old.name` or
-/// `new.name`.
+/// A condition has no subqueries, so every column reference in it has the form `old.name` or `new.name`.
 pub(crate) fn renamed_condition(condition: &str, from: &str, to: &str) -> Result<Option<String>> {
     let mut is_named = false;
     let text = Edits::default().text_with(&parse::expression(condition)?, &mut |part| {
@@ -143,7 +142,7 @@ pub(crate) fn renamed_condition(condition: &str, from: &str, to: &str) -> Result
     Ok(is_named.then_some(text))
 }
 
-/// Whether `UPDATE OF` or `WHEN` names the column at this position.
+/// Whether a trigger's `UPDATE OF` list or `WHEN` condition uses the column `name`, which is at position `at`.
 pub(crate) fn names_column(trigger: &Trigger, at: usize, name: &str) -> bool {
     let is_in =
         |condition: &String| matches!(renamed_condition(condition, name, name), Ok(Some(_)));

@@ -9,7 +9,8 @@ use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
 use super::Snapshot;
 
 impl Snapshot {
-    /// Fails with 42501 unless a session trusts the owners of these objects. It always trusts superusers and its own role.
+    /// Fails with 42501 unless the session trusts the owners of these objects (see the setting `trusted_owners`).
+    /// Superusers and the session's own role are always trusted.
     pub fn check_trusted<'a>(
         &self,
         session: &SessionInfo,

@@ -15,7 +15,7 @@ use super::object::{Kind, Object};
 #[derive(Clone, PartialEq, Debug)]
 pub struct Webhook {
     pub id: CollectionId,
-    /// See [`Webhook::key`].
+    /// The webhook's name, in the form of a catalog key. See [`Webhook::key`].
     pub name: RelationName,
     pub source: Source,
     pub url: String,

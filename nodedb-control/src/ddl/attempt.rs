@@ -115,7 +115,8 @@ impl Definition {
     }
 }
 
-/// One run of a schema change.
+/// One attempt to run a schema change. A new attempt starts if another transaction changes a definition that this one has
+/// read.
 pub(super) struct Attempt {
     /// The published catalog at its beginning.
     start: Snapshot,
@@ -189,8 +190,9 @@ pub async fn run<T>(
 }
 
 impl DdlContext {
-    /// Keeps other transactions from changing a definition until this one has ended and is published. Ends the attempt
-    /// if the definition has changed since the attempt began. A definition that does not exist is not locked.
+    /// Locks a definition until this transaction has ended and its catalog changes are published. If the definition has
+    /// changed since the attempt began, the attempt ends and the statement runs again. A definition that does not exist is
+    /// not locked.
     pub(super) async fn lock(&self, definition: Definition) -> Result<()> {
         self.attempt.undo_point.check()?;
         if self.attempt.current.borrow().contains(&definition) {
@@ -214,8 +216,8 @@ impl DdlContext {
         Ok(())
     }
 
-    /// Ends the attempt, because it has read something that another transaction has changed. The statement runs again
-    /// even if the caller discards the returned failure.
+    /// Marks this attempt of the schema change as outdated, because another transaction has changed something that it read.
+    /// The statement runs again even if the caller discards the returned failure.
     pub(super) fn outdated(&self) -> Failure {
         self.attempt.is_outdated.set(true);
         let message = "could not serialize access due to a concurrent schema change";

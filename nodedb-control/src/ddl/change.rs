@@ -106,7 +106,7 @@ pub(super) fn dropped() -> Failure {
     )
 }
 
-/// The statement and the transaction of a schema change. [`super::attempt::run`] makes one.
+/// The context in which a schema change runs: its statement and its transaction. [`super::attempt::run`] creates it.
 #[derive(Clone)]
 pub struct DdlContext {
     pub context: StatementContext,
@@ -188,7 +188,7 @@ impl DdlContext {
         self.write(collection, vec![store::row_delete(&key)?]).await
     }
 
-    /// Deletes the numbered rows that belong to an object.
+    /// Deletes the rows that belong to the object `of` from a system collection, such as the partition rows of a topic.
     pub(super) async fn delete_parts(
         &self,
         collection: CollectionId,
@@ -248,14 +248,15 @@ impl DdlContext {
         now.ok_or_else(|| self.outdated())
     }
 
-    /// Takes the shared lock of this id until the transaction ends.
+    /// Takes the table lock with this id in shared mode, and holds it until the transaction ends.
     pub(super) async fn share(&self, id: CollectionId, stop: &mut Stop) -> Result<()> {
         let mut context = self.context.clone();
         context.command = Some(self.command.clone());
         stop.unless(table::share(&context, id)).await?.map(drop)
     }
 
-    /// Locks the definition of a collection, keeps its writers out until the transaction ends, and returns it.
+    /// Locks a collection's definition and blocks other writers of its rows until the transaction ends. Returns the
+    /// definition.
     pub(super) async fn lock_exclusive(
         &self,
         id: CollectionId,
@@ -397,8 +398,8 @@ pub(super) async fn delete_table(ddl: &DdlContext, name: &RelationName) -> Resul
     Ok(())
 }
 
-/// Creates an index and allocates its id. Existing rows are indexed while writes continue, and the index is public when
-/// this returns.
+/// Creates an index and allocates its id. Existing rows are indexed while writes continue, and the index is ready for
+/// queries when this returns.
 pub async fn create_index(
     ddl: &DdlContext,
     index: Index,
@@ -488,7 +489,8 @@ async fn draw_and_build(
     build(worker, index, job, stop).await
 }
 
-/// Allocates the id for an index's counterpart on the table's history. `None` unless the table is system-versioned.
+/// Allocates an id for the index that mirrors a new index on the table's history. Returns `None` unless the table is
+/// system-versioned.
 pub(super) async fn history_index_id(
     ddl: &DdlContext,
     table: &Collection,
@@ -501,7 +503,7 @@ pub(super) async fn history_index_id(
     Ok(Some(id))
 }
 
-/// Builds an index's counterpart on the table's history, if the table is system-versioned.
+/// If the table is system-versioned, builds the index that mirrors `index` on the table's history.
 pub(super) async fn build_on_history(
     ddl: &DdlContext,
     table: &Collection,
@@ -649,7 +651,8 @@ pub(super) async fn remove_index(
     Ok(Outcome::Done)
 }
 
-/// Deletes an index and its entries, but keeps its name and its hidden columns. False if it has gone meanwhile.
+/// Deletes an index and its entries, but does not free its name or its hidden columns. Returns false if the index was
+/// dropped in the meantime.
 pub(super) async fn delete_index(ddl: &DdlContext, index: &Index) -> Result<bool> {
     // A deferred check would not find the index that replaces it.
     if index.properties.exclusion.is_some() {
@@ -674,7 +677,8 @@ pub(super) async fn delete_index(ddl: &DdlContext, index: &Index) -> Result<bool
     Ok(true)
 }
 
-/// Returns the foreign keys that depend on a unique index: they reference its columns, and not the primary key.
+/// Returns the foreign keys that depend on a unique index. These reference the index's columns rather than the table's
+/// primary key.
 pub(super) fn references_by<'a>(
     now: &'a Snapshot,
     index: &'a Index,

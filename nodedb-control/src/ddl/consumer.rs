@@ -35,7 +35,7 @@ pub enum Start {
     Now,
 }
 
-/// Creates the row of a consumer, and a feed for each of its tables.
+/// Creates a consumer's catalog row, and a feed (a hidden change stream) for each of its tables.
 pub async fn create(
     ddl: &DdlContext,
     id: CollectionId,

@@ -139,7 +139,7 @@ fn is_fixed_option(name: &str, value: &str) -> Result<bool> {
     }
 }
 
-/// Changes a list of stored settings. The session has checked the value.
+/// Applies a `SET` or `RESET` to the stored settings of a database or a role. The session must have validated the value.
 pub(super) fn store_setting(all: &mut StoredSettings, setting: &StoredSetting) -> Result<()> {
     match setting {
         StoredSetting::Reset(name) => all.retain(|(known, _)| {

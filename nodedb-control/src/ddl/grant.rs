@@ -112,7 +112,7 @@ impl DdlContext {
         found.map_or(Ok(()), |(access, kind)| self.owns(access, kind, name))
     }
 
-    /// Fails with 42501 unless the role may make something in a schema.
+    /// Fails with 42501 unless the role may create objects in the schema.
     pub(super) fn may_create_in(&self, schema: &str) -> Result<()> {
         let (catalog, who) = (self.catalog(), self.who());
         if RelationName::new(schema, "").is_temporary() {
@@ -602,8 +602,8 @@ fn grantor(access: &Access, part: Part, what: Privileges, who: &Authority) -> Ro
     best
 }
 
-/// Revokes the privileges whose grantor no longer has a grant option that goes back to the owner. Unless `cascade` is set,
-/// it fails with 2BP01 if there are such privileges.
+/// Revokes each privilege whose grantor no longer holds a grant option through a chain of grants from the owner. If there
+/// are such privileges and `cascade` is not set, it fails with 2BP01 instead.
 pub(super) fn settle(
     owner: RoleId,
     whole: &mut [Grant],

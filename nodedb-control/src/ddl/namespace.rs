@@ -159,7 +159,7 @@ pub(super) async fn delete(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Res
     Ok(())
 }
 
-/// `COMMENT ON SCHEMA`.
+/// Runs `COMMENT ON SCHEMA`.
 pub(super) async fn describe(
     ddl: &DdlContext,
     name: &str,

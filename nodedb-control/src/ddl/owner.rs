@@ -50,7 +50,7 @@ fn may_own(ddl: &DdlContext, object: &Object, who: &Authority, to: RoleId) -> Re
     }
 }
 
-/// `ALTER … OWNER TO`.
+/// Runs `ALTER … OWNER TO`.
 pub(super) async fn give(
     ddl: &DdlContext,
     object: &Owned,

@@ -223,7 +223,7 @@ pub async fn run(ddl: &DdlContext, statement: PolicyStatement, stop: &mut Stop) 
     Ok(Outcome::Done)
 }
 
-/// `ALTER TABLE … ROW LEVEL SECURITY`.
+/// Runs `ALTER TABLE … ROW LEVEL SECURITY`.
 pub(super) async fn switch(
     ddl: &DdlContext,
     collection: &Collection,

@@ -212,8 +212,8 @@ pub(super) async fn held(
     may(&found).map(|()| Arc::unwrap_or_clone(found))
 }
 
-/// Keeps the memberships of a role, and of the roles above it, as they are until the transaction ends. Otherwise two
-/// concurrent grants could close a cycle.
+/// Locks the memberships of the role `of`, and of all roles that it is a member of, until the transaction ends. Otherwise
+/// two concurrent grants could create a membership cycle.
 pub(super) async fn keep_memberships(ddl: &DdlContext, of: RoleId, stop: &mut Stop) -> Result<()> {
     let above = ddl.catalog().roles_of(of, false);
     for id in &above {
@@ -288,7 +288,7 @@ pub async fn alter(
     Ok(Outcome::noted(notices))
 }
 
-/// `ALTER ROLE … SET` and `RESET`. A role may do this for itself.
+/// Runs `ALTER ROLE … SET` or `RESET`. A role may change its own settings.
 pub async fn set(
     ddl: &DdlContext,
     name: &str,

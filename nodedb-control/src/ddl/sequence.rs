@@ -257,7 +257,7 @@ pub async fn alter(
     Ok(Outcome::Done)
 }
 
-/// Gives the sequence of an identity column the column's new type; other columns are left alone.
+/// Changes the type of an identity column's sequence to `to`, the column's new type. Does nothing for other columns.
 pub(super) async fn retype_identity(
     ddl: &DdlContext,
     table: CollectionId,

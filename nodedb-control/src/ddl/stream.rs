@@ -401,7 +401,8 @@ pub async fn drop(by: &By, name: &str, if_exists: bool, stop: &mut Stop) -> Resu
     Ok(Outcome::Done)
 }
 
-/// Fails with 2BP01 if the filter of a stream reads this column. Old events could not be tested without it.
+/// Fails with 2BP01 if the filter of a change stream reads this column. Without the column, the filter could not be applied
+/// to old events.
 pub(super) fn check_unfiltered(
     catalog: &Snapshot,
     table: &Collection,
@@ -421,7 +422,7 @@ pub(super) fn check_unfiltered(
         .with_hint("Drop the change stream first."))
 }
 
-/// Fails with 2BP01 if this is the last column in the column list of a change stream. SQL has no way to express an empty
+/// Fails with 2BP01 if this is the only column left in a change stream's column list. SQL has no way to express an empty
 /// list (C1).
 pub(super) fn check_others_are_listed(
     catalog: &Snapshot,

@@ -273,7 +273,7 @@ async fn create(
 }
 
 /// Updates a locked partition's copies of its parent's row triggers. A changed trigger is in both `removed` and `added`.
-/// Fails with 42710 if the partition has a trigger of its own with the name of an added one.
+/// Fails with 42710 if an added trigger has the same name as one of the partition's own triggers.
 pub(super) async fn replace_copies(
     ddl: &DdlContext,
     (parent, table): (&Collection, Arc<Collection>),
@@ -487,7 +487,7 @@ pub(super) async fn delete_dependent(
     }
 }
 
-/// `COMMENT ON TRIGGER`.
+/// Runs `COMMENT ON TRIGGER`.
 pub(super) async fn describe(
     ddl: &DdlContext,
     table: &RelationName,
@@ -534,7 +534,7 @@ pub(super) async fn switch(
     subject.change(ddl, set).await.map(|()| Outcome::Done)
 }
 
-/// The triggers that name a column.
+/// Returns the table's triggers that use the column at position `at`.
 pub(super) fn dependents(table: &Collection, at: usize) -> Vec<Address> {
     let name = &table.columns[at].name;
     let triggers = table

@@ -86,7 +86,8 @@ impl Streams {
 }
 
 impl Dispatcher {
-    /// Creates a dispatcher, taking the request rings out of `ends`. The caller keeps the reply pump and the upcalls.
+    /// Creates a dispatcher, taking the request rings out of `ends`. The parts that receive replies and other messages from
+    /// the cores stay with the caller.
     pub fn of_ends(
         ends: &mut WorkerEnds,
         streams_max: usize,
@@ -121,8 +122,8 @@ impl Dispatcher {
         Dispatcher(inner)
     }
 
-    /// Sets the processors on which the cores of a broadcast are woken. It has no effect unless there is exactly one
-    /// per core.
+    /// Assigns each core the processor on which it is woken for a broadcast. The call has no effect unless `processors` has
+    /// exactly one entry per core.
     pub fn spread_over(&self, processors: Vec<usize>) {
         if processors.len() == self.0.channels.len() {
             // The first call counts.
@@ -130,8 +131,8 @@ impl Dispatcher {
         }
     }
 
-    /// Wakes sleeping cores ahead of a broadcast, except a core that would run on the current processor. An idle processor
-    /// takes 20 to 50 µs to wake, about as long as it takes to read and plan a query.
+    /// Wakes sleeping cores early, because a broadcast is coming. It skips the core that is assigned to the current
+    /// processor. An idle processor takes 20 to 50 µs to wake, about as long as it takes to read and plan a query.
     pub fn wake_ahead(&self) {
         let Some(processors) = self.0.processors.get() else {
             return;
@@ -250,7 +251,7 @@ impl Dispatcher {
         Ok(reader)
     }
 
-    /// Sends one request to each core; the readers are in the cores' order.
+    /// Sends one request to each core, and returns the reply readers in core order.
     pub async fn broadcast(
         &self,
         statement: &Arc<Statement>,
@@ -264,7 +265,7 @@ impl Dispatcher {
         readers
     }
 
-    /// Sends one request to each core. The reader is woken once for all replies.
+    /// Sends one request to each core, and returns the reply streams as a group that wakes its reader only once.
     pub async fn gather(
         &self,
         statement: &Arc<Statement>,
@@ -280,7 +281,8 @@ impl Dispatcher {
         Gathered::new(readers)
     }
 
-    /// Wakes the senders that wait for room. The pump calls it after it has woken readers.
+    /// Wakes the senders that wait for space in a request ring or for a free reply stream. The worker's reply pump calls it
+    /// after waking the readers of new replies.
     pub fn on_news(&self) {
         self.0.news.set(self.0.news.get() + 1);
         for waker in self.0.waiting.take() {

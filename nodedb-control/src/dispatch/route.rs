@@ -15,7 +15,7 @@ use nodedb_types::{CoreId, Result, ShardId, threshold};
 
 use super::Dispatcher;
 
-/// Something that belongs to one shard.
+/// An item, such as a row or a key, that belongs to one shard and so can be routed to a core.
 pub trait Routed {
     fn shard(&self) -> ShardId;
 }
@@ -47,18 +47,19 @@ impl<T> Routed for (ShardId, T) {
 /// Whether the per-core parts of a statement run in parallel or one after another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Pace {
-    /// All parts run at once. Two statements that lock rows in this way can each lock the rows of one core, and deadlock.
+    /// All cores run their parts of the statement at once. If two statements lock rows in this way, each may get its locks
+    /// on a different core first, and they deadlock.
     Parallel,
     /// The parts run one after another, in core order. Two statements that both do this cannot deadlock across cores.
     CoreByCore,
 }
 
 impl Pace {
-    /// The maximum number of existing rows that a statement changes or locks core by core. With more rows, it runs in
-    /// parallel.
+    /// The maximum number of existing rows that a statement changes or locks one core at a time. With more rows, the cores
+    /// work in parallel.
     pub const CORE_BY_CORE_ROWS_MAX: usize = 1000;
 
-    /// Chooses the pace for a statement that may wait for locks on `rows` rows.
+    /// Chooses between parallel and core-by-core execution for a statement that may wait for locks on `rows` rows.
     pub fn for_locking(rows: usize) -> Pace {
         match rows <= threshold(Pace::CORE_BY_CORE_ROWS_MAX, 1) {
             true => Pace::CoreByCore,
@@ -67,10 +68,11 @@ impl Pace {
     }
 }
 
-/// Items grouped by core. The parts ascend by core, none is empty, and each keeps the order of its items.
+/// Items grouped into one part per owning core. The parts are in core order, none is empty, and each keeps the original
+/// order of its items.
 pub struct Scattered<T>(Vec<(CoreId, Vec<T>)>);
 
-/// For each part, the positions that its items had before they were scattered.
+/// The original positions of items that were grouped by core, with one list for each core's group.
 pub struct Positions(Vec<Vec<usize>>);
 
 impl Dispatcher {
@@ -121,7 +123,8 @@ impl Dispatcher {
         Scattered::new(self.cores(), items, |item| self.core_of(item.shard()))
     }
 
-    /// Like [`Dispatcher::scatter`], for results that are needed in the order of the items.
+    /// Groups items by core like [`Dispatcher::scatter`]. It also returns their original positions, so that results can be
+    /// put back in that order.
     pub fn scatter_with_positions<T: Routed>(&self, items: Vec<T>) -> (Scattered<T>, Positions) {
         let positions = self.scatter(items.iter().map(Routed::shard).zip(0..));
         (self.scatter(items), Positions::of(positions))
@@ -144,14 +147,15 @@ impl<T> Scattered<T> {
         self.0.len()
     }
 
-    /// Sorts each part. The sort is stable.
+    /// Sorts the items within each core's group. The sort is stable.
     pub fn sort_by(&mut self, compare: impl Fn(&T, &T) -> Ordering) {
         for (_, items) in &mut self.0 {
             items.sort_by(&compare);
         }
     }
 
-    /// Runs `work` for each part, and returns the results in the order of the parts. The first failure drops the rest.
+    /// Runs `work` on each core's items, and returns the results in core order. The first failure abandons the remaining
+    /// work.
     pub async fn run<R>(
         self,
         pace: Pace,
@@ -184,7 +188,7 @@ impl Positions {
         Positions(parts.into_iter().map(positions).collect())
     }
 
-    /// Puts the results of the parts, one for each item, into the order of the items.
+    /// Merges the per-core results back into the original order of the items. There must be one result for each item.
     pub fn gather<R>(self, parts: Vec<Vec<R>>) -> Vec<R> {
         let mut all = Vec::new();
         for (positions, results) in self.0.into_iter().zip(parts) {
@@ -201,7 +205,8 @@ pub fn into_requests<T>(rows: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Vec
     into_chunks(rows, threshold(STAGE_CHUNK_BYTES_MAX, 128), bytes_of)
 }
 
-/// Splits items into chunks of at most `bytes_max`, or of one larger item. No items give one empty chunk.
+/// Splits items into chunks of at most `bytes_max` bytes. An item that is larger gets a chunk of its own. Empty input gives
+/// one empty chunk.
 pub fn into_chunks<T>(
     rows: Vec<T>,
     bytes_max: usize,

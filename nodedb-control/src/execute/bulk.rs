@@ -8,11 +8,12 @@ use nodedb_types::{Result, Value};
 
 use crate::node::Worker;
 
-/// The size in bytes from which a message, or a statement's parameters, are processed off the worker. A worker handles this
-/// much in about 0.1 ms.
+/// The size threshold in bytes for processing a message or a statement's parameters on another thread instead of the
+/// worker. A worker handles this many bytes in about 0.1 ms.
 pub const BYTES: usize = 32 << 10;
 
-/// Whether these parameters are so large that the statement should be instantiated off the worker.
+/// Whether these parameters are so large that they should be applied to the statement on another thread instead of the
+/// worker.
 pub fn is_large(parameters: &[Value]) -> bool {
     let mut bytes = std::mem::size_of_val(parameters);
     parameters.iter().any(|value| {

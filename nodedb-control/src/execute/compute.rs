@@ -17,7 +17,7 @@ use crate::node::Worker;
 use crate::node::cancel::Deadline;
 use crate::transaction::StatementContext;
 
-/// Runs `work` on another thread, until it ends or the statement does.
+/// Runs `work` on another thread. The work is stopped if the statement is cancelled or times out.
 pub(crate) async fn offload<T: Send + 'static>(
     worker: &Worker,
     deadline: &Deadline,
@@ -33,7 +33,7 @@ pub(crate) async fn offload<T: Send + 'static>(
     }
 }
 
-/// Whether a batch is one row with so large values that even copying them takes too long for a worker.
+/// Whether a batch is a single row whose values are so large that even copying them would stall the worker.
 pub(crate) fn is_large(batch: &RecordBatch) -> bool {
     batch.num_rows() == 1 && batch.get_array_memory_size() > SCOPE_FREE_BYTES
 }
@@ -55,7 +55,7 @@ pub struct Computer {
 }
 
 impl StatementContext {
-    /// A new memory account in the share of the statement's role.
+    /// Creates a memory account that counts against the memory share of the statement's role.
     pub fn account(&self) -> Arc<MemoryAccount> {
         self.deadline.account(&self.worker.node)
     }

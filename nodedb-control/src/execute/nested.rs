@@ -154,7 +154,7 @@ impl RunAs {
         writer.run(&nested, first, again).await
     }
 
-    /// Plans a statement, and turns `context` into the context in which it runs.
+    /// Plans a nested statement, and updates `context` so that the plan can run in it.
     pub fn plan(
         &self,
         context: &mut StatementContext,

@@ -78,7 +78,7 @@ async fn get_rows(context: &StatementContext, plan: GetPlan) -> Result<Vec<Recor
         .await
 }
 
-/// Rows by key from every core that owns some of them.
+/// Reads rows by key, asking each core that owns some of the keys.
 pub async fn fetch(
     context: &StatementContext,
     statement: &Arc<Statement>,
@@ -94,7 +94,7 @@ pub async fn fetch(
     Ok(parts?.into_iter().flatten().collect())
 }
 
-/// Asks each core for those of the keys that it owns.
+/// Sends each core a read request for the keys that it owns, and returns the reply streams.
 pub async fn ask_keys(
     context: &StatementContext,
     statement: &Arc<Statement>,

@@ -17,7 +17,8 @@ use nodedb_types::{IndexId, Result};
 use crate::node::recall::{Accuracy, Kind};
 use crate::transaction::StatementContext;
 
-/// Sets the effort of a query that the vector index `index` ranks.
+/// Returns a nearest-neighbour query on the vector index `index` with its search effort set according to the session's
+/// settings.
 pub(super) async fn with_effort(
     context: &StatementContext,
     statement: &Arc<Statement>,

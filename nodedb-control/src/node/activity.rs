@@ -57,7 +57,7 @@ pub enum Protocol {
     Native,
     Http,
     Resp,
-    /// Line protocol over TCP.
+    /// The time-series line protocol, over TCP.
     Points,
 }
 
@@ -298,7 +298,7 @@ fn shown(parameters: &[Value]) -> String {
     out
 }
 
-/// See [`Activity::wait_for_rows`].
+/// A guard that marks a session as waiting for row locks until it is dropped. See [`Activity::wait_for_rows`].
 pub struct RowLockWait(Arc<Activity>);
 
 impl Drop for RowLockWait {

@@ -17,7 +17,8 @@ pub struct OperationTables {
     pub is_lazy: bool,
 }
 
-/// The result of a key operation. `None` means that it had no effect, and must be sent again separately.
+/// The result of a key operation in a batch. `None` means that the operation had no effect, and must be sent again
+/// separately.
 pub type Outcome = Option<Result<Box<[u8]>>>;
 
 /// A batch takes no more clients from so many operations on, or from so many bytes of their requests.
@@ -39,7 +40,8 @@ pub(crate) struct Batch {
     pub(crate) actor: ActorId,
     pub(crate) writes: bool,
     pub(crate) content: RefCell<Content>,
-    /// Notified when the batch is full, or when a batch that it waits for has ended.
+    /// Wakes the task of the batch to check whether the batch can be sent. It is notified when the batch is full, or when
+    /// another batch has finished.
     pub(crate) may_go: Notify,
 }
 

@@ -39,8 +39,8 @@ tokio::task_local! {
     static TASK: Arc<Cancel>;
 }
 
-/// Runs a task that may serve a client. If the client's session is terminated, the task has [`FAREWELL`] to finish, and is
-/// then dropped. So a client that stops reading cannot keep its locks, whatever the protocol is waiting for (B2).
+/// Runs a task that may serve a client. If the client's session is terminated, the task gets the grace period [`FAREWELL`]
+/// to finish, and is then dropped. So a client that stops reading cannot keep its locks, in any protocol (B2).
 pub(crate) async fn until_terminated(task: impl Future<Output = ()>) {
     let flag = Arc::new(Cancel::default());
     let overdue = async {
@@ -142,8 +142,8 @@ pub struct Deadline {
     /// The time at which the statement times out, in nanoseconds of the monotonic clock.
     pub deadline_ns: Option<u64>,
     pub runtime: Rc<dyn Runtime>,
-    /// The memory pool that the statement draws on: its role's share, or a part of that share for a query that the client
-    /// can pause. `None` means that the work counts as the node's own.
+    /// The memory pool that the statement draws on, normally its role's share. A query that the client can pause gets only
+    /// a part of that share. `None` means that the memory is charged to the node itself.
     pub pool: Option<Arc<MemoryPool>>,
     /// The statement's span, if it is traced.
     pub trace: Option<Arc<Parent>>,
@@ -155,7 +155,7 @@ impl Deadline {
         node.account_in(self.pool.as_ref().unwrap_or(&node.memory))
     }
 
-    /// Returns the claimant whose share of the node's resources the statement uses.
+    /// Returns the party, such as the login role, whose fair share of the node's resources the statement uses.
     pub fn claimant(&self) -> Claimant {
         (self.pool.as_ref()).map_or(Claimant::Superuser, |pool| pool.claimant())
     }

@@ -36,12 +36,12 @@ pub trait Raft: Send + Sync {
     /// Waits until this follower has applied all commits that were acknowledged before the call, and gives a closed
     /// timestamp that covers them. Fails with 57P03 after some seconds.
     fn read_point(&self) -> BoxFuture<'_, Result<CommitTs>>;
-    /// Compares the rows of all nodes with those of this leader.
+    /// Compares the rows on every node with those on this node, the leader, and returns the differences.
     fn check(&self) -> BoxFuture<'_, Result<Vec<Difference>>>;
 }
 
-/// The role of a control plane in its cluster. It only moves towards leading: a node that loses the leadership starts a new
-/// control plane.
+/// Whether a control plane follows or leads in its cluster. The role never changes back from leader to follower: a node
+/// that loses the leadership starts a new control plane.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Role {
     /// The node is a follower. It relays its clients to the leader, and serves only sessions that ask for follower reads.

@@ -42,7 +42,7 @@ pub struct Progress {
     pub is_held: bool,
     pub is_dropped: bool,
     pub position: Position,
-    /// The consumer reached `position` with this version of the catalog, or with a later one.
+    /// A lower bound for the catalog version with which the consumer reached `position`.
     pub catalog_version: u64,
     /// The commit timestamp stored in the consumer's row. It lags behind `position` while there are no events for the
     /// consumer.
@@ -50,9 +50,10 @@ pub struct Progress {
     pub events: u64,
     pub failures: u64,
     pub dead_letters: u32,
-    /// The number of changes that an incremental view ignored because their time bucket was frozen.
+    /// The number of source changes that an incremental view ignored because their time bucket was frozen (older than the
+    /// source's retention).
     pub dropped: u64,
-    /// The last failure. It stays after a success.
+    /// The consumer's most recent failure. A later success does not clear it.
     pub error: Option<Failure>,
 }
 
@@ -125,11 +126,11 @@ impl Status {
         self.wake.subscribe()
     }
 
-    /// Waits until all commits up to `until` are applied, and the definitions of `catalog_version` are in effect.
-    /// Fails with 55000 if the consumer is paused, stopped or dropped.
+    /// Waits until the consumer has applied all commits up to `until` and uses the definitions of `catalog_version`. Fails
+    /// with 55000 if the consumer is paused, stopped or dropped.
     ///
-    /// The position alone does not cover a schema change. That is published after its commit, so the consumer can pass
-    /// the commit while it still has the old definitions.
+    /// The version is needed because a schema change is published after its commit. The consumer can pass that commit while
+    /// it still has the old definitions.
     pub async fn wait_for(&self, until: CommitTs, catalog_version: u64) -> Result<()> {
         let mut progress = self.progress.subscribe();
         self.wake();
@@ -166,8 +167,8 @@ pub struct LogHold {
     pub needed_from: Arc<AtomicU64>,
 }
 
-/// Samples that map commit timestamps to WAL bytes since startup, oldest first. Commits after a sample's timestamp are
-/// logged after its byte count.
+/// Samples of a commit timestamp and the number of WAL bytes written since startup, oldest first. A commit that is later
+/// than a sample's timestamp lies beyond that sample's byte count in the WAL.
 #[derive(Default)]
 pub struct LogSamples(VecDeque<(CommitTs, u64)>);
 
@@ -275,7 +276,7 @@ impl Consumers {
             .map_or(0, |log| log.logged.load(Ordering::Relaxed))
     }
 
-    /// Every consumer with its progress, by name.
+    /// Returns every consumer with its progress, sorted by name.
     pub fn list(&self, catalog: &Snapshot) -> Vec<(Definition, Progress)> {
         let mut all = consumer::all(catalog);
         all.sort_by(|a, b| a.name.cmp(&b.name));

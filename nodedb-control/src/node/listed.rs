@@ -118,7 +118,7 @@ impl Entry {
 }
 
 impl Listing {
-    /// Counts a run of a statement.
+    /// Counts one execution of the listed prepared statement.
     pub fn count_run(&self) {
         self.runs.fetch_add(1, Ordering::Relaxed);
     }

@@ -72,8 +72,8 @@ impl Live {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Registers a live query as a reader of a table. If it returns a step, the caller must apply it on all cores and then
-    /// call [`Live::emitted`].
+    /// Registers a live query as a reader of a table. It may return a schema step that turns the table's write events on.
+    /// The caller must then apply the step on all cores and call [`Live::emitted`].
     pub fn enter(&self, collection: CollectionId) -> Option<SchemaStep> {
         let mut tables = self.tables();
         let watched = tables.watched.entry(collection).or_default();

@@ -76,7 +76,7 @@ pub struct NodeConfig {
     pub statement_bytes_max: usize,
     /// The maximum number of bytes that one statement may hold in memory.
     pub statement_memory_max: usize,
-    /// Bytes that all statements together may hold.
+    /// The maximum number of bytes that all statements together may hold in memory.
     pub statements_memory_max: usize,
     /// The size in bytes above which a `COPY` streams its rows to the cores while it is still reading. Each request to a
     /// core then holds about half this size.
@@ -141,7 +141,7 @@ pub struct Counters {
     pub rows_written: AtomicU64,
     pub retries: AtomicU64,
     pub connections: AtomicU64,
-    /// 1 when a core is read-only until restart.
+    /// Is 1 if a core has become read-only until the next restart, and 0 otherwise.
     pub read_only: AtomicU64,
     /// The number of cores that refuse writes because the disk is full.
     pub disk_full: AtomicU64,
@@ -263,7 +263,8 @@ impl Node {
             .is_some_and(|known| known.role() == cluster::Role::Following)
     }
 
-    /// Creates a memory account in a claimant's share. Statements use [`Deadline::account`] instead.
+    /// Creates a memory account that counts against the fair share of `claimant`. Statements use [`Deadline::account`]
+    /// instead.
     pub fn account(&self, claimant: Claimant) -> Arc<MemoryAccount> {
         self.account_in(&self.memory.share_of(claimant))
     }
@@ -275,7 +276,7 @@ impl Node {
     }
 }
 
-/// One worker's context for one database; shared by its sessions, never by threads.
+/// A worker thread's context for one database. The sessions on that worker share it, and it never leaves the thread.
 pub struct Worker {
     pub catalog: Arc<Published>,
     state: Rc<WorkerState>,
@@ -299,16 +300,16 @@ pub struct WorkerState {
     /// The plan cache for nested statements. It is separate because these plans have more privileges than their role, so a
     /// client's statement must never hit one.
     pub nested_plans: PlanCache,
-    /// The compiled bodies of routines. Their type belongs to the sessions, which are a higher layer.
+    /// The cache of compiled routine bodies. It is stored as `Any` because its type is defined in the higher session layer.
     pub routines: std::cell::OnceCell<Box<dyn std::any::Any>>,
     pub batches: Batches,
-    /// The nanoseconds that computations have taken since one of them last yielded to the worker's other tasks.
+    /// The time in nanoseconds that computations have run on this worker since one of them last yielded to other tasks.
     pub computed_ns: std::cell::Cell<u64>,
     pub counted: statistics::Cache,
 }
 
 impl Worker {
-    /// A worker in the default database.
+    /// Creates a worker whose context is the default database.
     pub fn new(node: Arc<Node>, dispatcher: Dispatcher, slot: SnapshotSlot) -> Rc<Worker> {
         let catalog = node.catalogs.default_database().clone();
         let state = Rc::new(WorkerState {
@@ -363,7 +364,8 @@ impl Worker {
         self.statement_for(Claimant::Superuser, snapshot)
     }
 
-    /// A statement without a session or a deadline, whose memory counts in the share of a claimant.
+    /// Creates a statement without a session or a deadline, for requests to the cores. Its memory counts against the fair
+    /// share of `claimant`.
     pub fn statement_for(&self, claimant: Claimant, snapshot: CommitTs) -> Arc<Statement> {
         Arc::new(Statement {
             session: SessionId(0),

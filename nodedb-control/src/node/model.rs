@@ -55,7 +55,7 @@ pub struct Embedder {
     pub is_unavailable: bool,
 }
 
-/// Whether the model has refused one of the texts, so that others may succeed.
+/// Whether a failure means that the embedding model rejected one of the input texts. The other texts may still succeed.
 pub fn is_refusal(failure: &Failure) -> bool {
     [
         SqlState::InvalidParameterValue,
@@ -65,8 +65,8 @@ pub fn is_refusal(failure: &Failure) -> bool {
 }
 
 impl Embedder {
-    /// One vector for each text, with the model's dimensions. Fails with 22023 or 54000 for a text that is refused, and with
-    /// 39000 if the model is not available or gives a wrong answer.
+    /// Returns one embedding vector for each text, with the model's dimensions. Fails with 22023 or 54000 if the model
+    /// rejects a text, and with 39000 if the model is unavailable or its response is invalid.
     pub async fn embed(
         &mut self,
         worker: &Worker,

@@ -152,7 +152,7 @@ impl Listener {
         locked(&self.inbox).channels.contains(channel)
     }
 
-    /// Passes unread notifications to `send` with their sender's process id, until it returns false.
+    /// Passes each unread notification and its sender's process id to `send`. It stops when `send` returns false.
     pub fn read(&self, mut send: impl FnMut(u32, &Notification) -> bool) {
         let inbox = &mut *locked(&self.inbox);
         while let Some(batch) = inbox.backlog.front() {
@@ -180,7 +180,7 @@ impl Listener {
         .await;
     }
 
-    /// The error for a session that was ended because of its backlog.
+    /// Returns the error that terminates the session if it has had too many unread notifications, and `None` otherwise.
     pub fn overflow(&self) -> Option<Failure> {
         locked(&self.inbox).has_overflowed.then(|| {
             let message = "terminating connection because it has too many unread notifications";

@@ -12,11 +12,12 @@ pub trait Outbound: Send + Sync {
 
     fn client(&self) -> Box<dyn Client>;
 
-    /// A client that may connect to the host of this URL, also a private one. Fails with 22023 for a malformed URL.
+    /// Creates an HTTP client that may connect to this URL's host even if the host has a private address. Fails with 22023
+    /// for a malformed URL.
     fn trusting_client(&self, url: &str) -> Result<Box<dyn Client>>;
 }
 
-/// Sends one request at a time, and keeps its connection between them.
+/// An HTTP client that sends one request at a time and reuses its connection.
 pub trait Client {
     /// Sends a request and returns the response. There is no timeout, and dropping the future closes the connection.
     fn send<'a>(&'a mut self, request: &'a Request<'a>) -> LocalBoxFuture<'a, Result<Answer>>;
@@ -41,7 +42,7 @@ pub struct Answer {
     pub body: Vec<u8>,
 }
 
-/// The failure of a request that the receiver has not accepted.
+/// Creates the 39000 error for an outbound request that the receiving server did not accept.
 pub fn undelivered(message: impl Into<String>) -> Failure {
     Failure::new(SqlState::ExternalRoutineInvocationException, message)
 }

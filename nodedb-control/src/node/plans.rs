@@ -26,7 +26,7 @@ use nodedb_types::{DataType, DatabaseId, Failure, Result, RoleId, SqlState};
 /// The declared parameter types or routine variables with which a statement is bound.
 #[derive(Clone, Copy)]
 pub struct Declared<'a> {
-    /// The types that a client has declared.
+    /// The parameter types that the client has declared.
     pub hints: &'a [Option<DataType>],
     /// The variables of the routine that the statement belongs to.
     pub variables: Option<&'a Arc<Variables>>,
@@ -75,7 +75,7 @@ pub struct Prepared {
     pub system_time: Option<Arc<str>>,
     /// The memory charge for the bound statement, if that is large.
     pub memory: Option<Charge>,
-    /// Its id in `pg_stat_statements`, once it has been measured.
+    /// The statement's query id in `pg_stat_statements`. It is set when the statement is first measured.
     pub query_id: std::cell::OnceCell<u64>,
 }
 
@@ -87,7 +87,7 @@ pub struct BoundVariables {
 }
 
 pub enum Kind {
-    /// A query or a write, bound.
+    /// A query or a write that has been bound.
     Bound(Arc<Bound>),
     /// An `EXPLAIN` of a bound query or write.
     Explain {
@@ -101,7 +101,7 @@ pub enum Kind {
 /// What the syntax tree of a text takes for each of its bytes, about: a number of three digits in a
 /// list is a node of some two hundred.
 const TREE_BYTES_PER_TEXT_BYTE: usize = 64;
-/// The message for a prepared statement whose parameters or columns have changed.
+/// The error message for a prepared statement whose parameter types or result columns have changed.
 pub const SHAPE_CHANGED: &str = "cached plan must not change result type";
 /// What the tree of the shortest statement takes, about.
 const STATEMENT_BYTES: usize = 4 << 10;
@@ -116,7 +116,7 @@ impl Prepared {
         }
     }
 
-    /// The variable behind each parameter of a routine's statement.
+    /// For a statement inside a routine, returns the variable that each parameter stands for.
     pub fn variable_uses(&self) -> &[VariableUse] {
         self.variables.as_ref().map_or(&[], |bound| &bound.uses)
     }
@@ -167,13 +167,13 @@ impl Prepared {
         Ok(())
     }
 
-    /// Whether running it changes anything durable.
+    /// Whether running the statement changes any durable data.
     pub fn writes(&self) -> bool {
         self.parsed.writes()
     }
 
-    /// Whether the statement's effects depend on its transaction, for example because it writes, locks or notifies. Unlike
-    /// a check of the syntax, this includes the effects of function calls.
+    /// Whether the statement has effects that are tied to its transaction, such as writes, locks or notifications. This
+    /// includes the effects of the functions that it calls, which the syntax alone does not show.
     pub fn acts(&self) -> bool {
         matches!(&self.kind, Kind::Bound(bound) if bound.has_effects()) || self.parsed.acts()
     }

@@ -46,7 +46,8 @@ impl Accuracy {
     }
 }
 
-/// Queries whose recall is measured together.
+/// A class of vector queries that share their recall samples. They use the same index, want a similar number of rows, and
+/// have similar filters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Kind {
     index: IndexId,
@@ -57,8 +58,8 @@ pub struct Kind {
 }
 
 impl Kind {
-    /// Returns the kind of a query for the `k` nearest rows on `index`. `filter` identifies what its conditions read. `k`
-    /// must not be 0.
+    /// Returns the class of a query for the `k` nearest rows on the vector index `index`. `filter` is a fingerprint of what
+    /// the query's conditions read. `k` must not be 0.
     pub fn new(index: IndexId, k: u64, filter: u64) -> Kind {
         let size = k.ilog2();
         Kind {
@@ -157,7 +158,7 @@ impl Recalls {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a query. True if it is to be sampled.
+    /// Counts a vector query of this kind, and returns true if its recall should be sampled.
     pub fn is_sample_due(&self, kind: Kind) -> bool {
         let Kinds { measured, queries } = &mut *self.kinds();
         if measured.len() >= VECTOR_RECALL_KINDS_MAX
@@ -174,7 +175,7 @@ impl Recalls {
         is_due
     }
 
-    /// Adds the sample of a query that wanted `k` rows.
+    /// Records the recall sample of a vector query that asked for `k` rows.
     pub fn record(&self, kind: Kind, k: u64, mut sample: RecallSample) {
         sample.rows.retain(|(distance, _)| !distance.is_nan());
         sample
@@ -220,8 +221,8 @@ impl Recalls {
         }
     }
 
-    /// Returns the rows of `ndb_vector_recall`: one for each query kind and selectivity class with samples, with the effort
-    /// for its last query.
+    /// Returns the rows of `ndb_vector_recall`. There is one row for each query kind and selectivity class that has
+    /// samples. It shows the search effort for the most recent query of that kind.
     pub(super) fn lines(&self) -> Vec<Line> {
         let mut lines = Vec::new();
         for (kind, of) in &self.kinds().measured {

@@ -63,7 +63,7 @@ impl VirtualTable for RecallTable {
     }
 }
 
-/// The columns of a virtual table with these names and types.
+/// Builds the result columns of a virtual table from pairs of a name and a type.
 pub(super) fn columns_of(columns: &[(&str, DataType)]) -> Vec<ResultColumn> {
     let column = |&(name, data_type): &(&str, DataType)| ResultColumn {
         name: name.to_owned(),

@@ -31,7 +31,8 @@ impl HeldJobs {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Holds the jobs of the restored data directory with this id. The server calls it before the catalog is read.
+    /// Holds back the background jobs of a restored data directory. `database` is the directory's id. The server calls this
+    /// before the catalog is read.
     pub fn hold(&self, database: u64) {
         let resumed = BTreeSet::new();
         *self.copy() = Some(RestoredCopy { database, resumed });
@@ -51,7 +52,7 @@ impl HeldJobs {
         can_be_held && (self.copy().as_ref()).is_some_and(|copy| !copy.resumed.contains(&id))
     }
 
-    /// Releases a consumer, or [`ALL`] jobs.
+    /// Lets a consumer that was held back after a restore run again. The id [`ALL`] releases all jobs.
     pub(crate) fn release(&self, id: CollectionId) {
         let mut known = self.copy();
         if id == ALL {

@@ -16,7 +16,7 @@ use nodedb_types::{Collection, CollectionId, Value, threshold};
 use super::Node;
 use super::topics::Wakeups;
 
-/// The values of primary keys. `None` stands for any key.
+/// The primary keys of the rows that were written in a synced table. `None` means that any row may have been written.
 pub type Keys = Option<Vec<Vec<Value>>>;
 
 #[derive(Default)]
@@ -68,7 +68,7 @@ pub struct Writes {
 }
 
 impl Writes {
-    /// Returns the number that the next transaction will get when it ends.
+    /// Returns the serial number that the next transaction to end will get in this log of written keys.
     pub fn next(&self) -> u64 {
         let log = locked(&self.log);
         log.first + log.ended.len() as u64
@@ -154,7 +154,7 @@ impl Drop for Writing {
     }
 }
 
-/// The server's record of the data that a replica holds for one subscription, and of how that data was read.
+/// What the server remembers about one subscription of a replica: which data it has sent, and how it read that data.
 pub struct Copied {
     pub sent: Sent,
     pub table: Arc<Collection>,
@@ -186,8 +186,8 @@ impl Position {
     }
 }
 
-/// Identifies a stored pull position. It has the time of storing in microseconds since 1970, and a hash of the request with
-/// a random part.
+/// Identifies a stored position of a sync pull. The first field is the time it was stored, in microseconds since 1970. The
+/// second is a hash of the request and a random number.
 pub type PositionName = (u64, u128);
 
 #[derive(Default)]
@@ -231,7 +231,7 @@ impl Positions {
         drop(stored);
     }
 
-    /// Whether a position that was stored at this time may have been forgotten for lack of memory.
+    /// Whether a sync pull position that was stored at `time_us` may have been evicted for lack of memory.
     pub fn was_crowded_after(&self, time_us: u64) -> bool {
         locked(&self.0).crowded_us >= time_us
     }

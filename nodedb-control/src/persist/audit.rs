@@ -141,7 +141,8 @@ async fn read_last(worker: &Worker) -> Result<Last> {
     }
 }
 
-/// Seals the audit log rows of all commits so far. The work continues even if the caller is dropped.
+/// Seals the audit log rows of all commits so far, by numbering them and adding them to the hash chain. The work continues
+/// even if the caller is dropped.
 pub async fn seal(worker: &Rc<Worker>) -> Result<()> {
     let own = worker.clone();
     let task = async move { seal_all(&own).await };
@@ -296,7 +297,8 @@ async fn content(
     Ok(rows)
 }
 
-/// Schedules a background task that seals the audit log shortly. Further calls until then share that task.
+/// Schedules a background task that soon seals the new audit log rows (adds them to the hash chain). Further calls until
+/// then share that task.
 pub fn seal_soon(worker: &Rc<Worker>) {
     if worker.node.audit.is_due.swap(true, Ordering::SeqCst) {
         return;
@@ -325,7 +327,7 @@ pub fn seal_soon(worker: &Rc<Worker>) {
     }));
 }
 
-/// Seals the remaining audit rows at shutdown, after all sessions have ended.
+/// Seals the remaining audit log rows (adds them to the hash chain) at shutdown, after all sessions have ended.
 pub async fn close(worker: &Worker) {
     if let Err(failure) = seal_all(worker).await {
         // The next start does it.

@@ -86,7 +86,8 @@ pub enum Edit {
         letters: u32,
     },
     MoveTo(Position),
-    /// Raises the position's offset with the index `offset` to at least `to`, and locks the row.
+    /// Raises entry number `offset` of the consumer's `offsets` to `to`, unless it is higher already. It also locks the
+    /// row.
     Raise {
         offset: usize,
         to: i64,
@@ -178,7 +179,7 @@ pub fn letter_key(consumer: CollectionId, number: u32) -> Value {
     Value::Int8((i64::from(consumer.0) << 32) | i64::from(number))
 }
 
-/// The first `width` columns of a consumer's dead letters, oldest first.
+/// Reads the first `width` columns of a consumer's dead letters, oldest first.
 pub async fn letters(
     worker: &Worker,
     consumer: CollectionId,

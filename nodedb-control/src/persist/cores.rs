@@ -12,8 +12,8 @@ use super::sequence;
 use crate::catalog::pending::Leftover;
 use crate::node::Worker;
 
-/// Applies a schema step on every core. Every collection definition passes through here with all its hidden columns before
-/// it is logged, so the column limit is checked here (N1).
+/// Applies a schema step on every core. It also checks the column limit, because every collection definition passes through
+/// here, hidden columns included, before it is logged (N1).
 pub(crate) async fn everywhere(worker: &Worker, step: &SchemaStep) -> Result<()> {
     if let SchemaStep::CreateCollection(collection) = step {
         check_width(collection.columns.len())?;
@@ -64,7 +64,8 @@ pub(crate) fn emit_step(collection: CollectionId, retention_bytes: Option<u64>) 
     }
 }
 
-/// Removes what a transaction has left unused. Failures are not reported.
+/// Cleans up something that a finished transaction has left unused, such as a dropped object on the cores or a sequence's
+/// reservation. Failures are not reported.
 pub(crate) async fn remove(worker: &Rc<Worker>, leftover: Leftover) {
     match leftover {
         Leftover::OfCores(step) => sweep(worker, step).await,

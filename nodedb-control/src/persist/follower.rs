@@ -143,8 +143,8 @@ pub async fn has_catalog(cluster: &Cluster) -> bool {
     cluster.catalog_read_at.lock().await.is_some()
 }
 
-/// Waits a limited time for a catalog newer than `version` on a follower. The cores apply a schema change before the closed
-/// timestamp covers it, and refuse older plans from then on.
+/// On a follower, waits a limited time for a catalog newer than `version`. This is needed because the cores apply a schema
+/// change, and refuse older plans, before the follower's catalog shows that change.
 pub async fn later_catalog(worker: &Worker, version: u64) {
     let (catalog, runtime) = (&worker.catalog, &*worker.runtime);
     let changed = catalog.changed();
@@ -153,7 +153,8 @@ pub async fn later_catalog(worker: &Worker, version: u64) {
     }
 }
 
-/// Keeps advancing the commit clock to the closed timestamp for as long as the node is a follower.
+/// Keeps advancing a follower's commit clock to the closed timestamp, up to which it has applied all commits. It runs for
+/// as long as the node is a follower.
 pub async fn follow(worker: Rc<Worker>) {
     let Some(cluster) = worker.node.cluster() else {
         return;

@@ -19,7 +19,8 @@ use crate::node::Worker;
 /// The number of small rows that fit into one request to a core.
 pub const ROWS_AT_A_TIME: usize = 1024;
 
-/// Reads all numbered rows of the object `of` from a system collection, in the order of their numbers.
+/// Reads all rows that belong to the object `of` from a system collection, such as the partitions of a topic. They are
+/// ordered by their number within the object.
 pub async fn rows(
     worker: &Worker,
     statement: &Arc<Statement>,
@@ -36,7 +37,7 @@ pub async fn rows(
     .await
 }
 
-/// Reads the keys of all numbered rows of the object `of` from a system collection.
+/// Reads the keys of all rows that belong to the object `of` from a system collection, such as the partitions of a topic.
 pub async fn keys(
     worker: &Worker,
     statement: &Arc<Statement>,

@@ -12,13 +12,15 @@ fn prefix(database: u64) -> String {
     format!("resumed.{database:016x}.")
 }
 
-/// The row that says that a consumer, or `node::restored::ALL`, was resumed.
+/// Builds the `sys.counters` row which records that a consumer was resumed after a restore. The id `node::restored::ALL`
+/// stands for all jobs.
 pub(crate) fn row(database: u64, id: CollectionId) -> Vec<Value> {
     let name = format!("{}{}", prefix(database), id.0);
     vec![Value::Text(name), Value::Int8(1)]
 }
 
-/// Releases the held jobs that were resumed before this startup, and logs a message if jobs are still held.
+/// Releases the jobs of a restored node that were resumed before this startup. It logs a message if other jobs are still
+/// held back.
 pub(super) async fn load(worker: &Worker) -> Result<()> {
     let held = &worker.node.sessions.consumers.held;
     let Some(prefix) = held.database().map(prefix) else {

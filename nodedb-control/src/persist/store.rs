@@ -186,7 +186,7 @@ pub async fn get(worker: &Worker, id: CollectionId, key: &Value) -> Result<Optio
     Ok(rows.into_iter().next())
 }
 
-/// The row with this key, as a statement sees it.
+/// Reads the row with this key from a system collection, as `statement` sees it.
 pub async fn get_in(
     worker: &Worker,
     statement: &Arc<Statement>,

@@ -160,7 +160,7 @@ pub fn place(worker: &Worker, row: &mut RowWrite) -> Result<()> {
     Ok(())
 }
 
-/// The rows with these keys, in the order of their keys.
+/// Reads the `sys.sync` rows with these keys, in key order.
 pub async fn get(
     worker: &Worker,
     statement: &Arc<Statement>,
@@ -184,7 +184,9 @@ pub async fn get(
     Ok(entries)
 }
 
-/// The first [`PAGE_ROWS`] rows whose keys begin with `prefix` and are greater than `after`. It does not find stamps.
+/// Reads the first [`PAGE_ROWS`] rows of `sys.sync` whose keys begin with `prefix` and are greater than `after`. `keys` is
+/// `(prefix, after)`. It reads only shard 0, so it cannot list stamps (per-row merge metadata), which are spread over all
+/// shards.
 pub async fn page(
     worker: &Worker,
     statement: &Arc<Statement>,
@@ -194,7 +196,8 @@ pub async fn page(
     page_of(worker, statement, ShardId::CATALOG, keys, data).await
 }
 
-/// The first [`PAGE_ROWS`] rows of one shard whose keys begin with `prefix` and are greater than `after`.
+/// Reads the first [`PAGE_ROWS`] rows of `sys.sync` on one shard whose keys begin with `prefix` and are greater than
+/// `after`.
 pub async fn page_of(
     worker: &Worker,
     statement: &Arc<Statement>,
@@ -218,7 +221,7 @@ pub async fn page_of(
     .await
 }
 
-/// Calls `each` for all rows whose keys begin with `prefix`, in their order.
+/// Calls `each` for every `sys.sync` row whose key begins with `prefix`, in key order.
 pub async fn scan(
     worker: &Worker,
     statement: &Arc<Statement>,

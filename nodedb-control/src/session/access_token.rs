@@ -22,10 +22,10 @@ use crate::ddl::change::Outcome;
 use crate::ddl::statement::role_name;
 use crate::node::cancel::Deadline;
 
-/// The command tag of `CREATE TOKEN`. Only the client may keep a result with this tag, because it contains the token.
+/// The command tag of `CREATE TOKEN`. A result with this tag contains the secret token, so the server must not store it.
 pub const CREATED: Tag = Tag::Plain("CREATE TOKEN");
 
-/// The columns that a statement about tokens gives.
+/// Returns the result columns of `CREATE TOKEN` or `SHOW TOKENS`, and `None` for `DROP TOKEN`.
 pub(super) fn columns(statement: &TokenStatement) -> Option<Arc<[ResultColumn]>> {
     match statement {
         TokenStatement::Create { .. } => Some(created_columns()),

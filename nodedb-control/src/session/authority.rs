@@ -35,8 +35,8 @@ pub fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {
     }
 }
 
-/// Removes row values from a failure if the role may not see them: if row policies hide some rows from it, or if it may not
-/// read the whole table.
+/// Removes row values from an error if the role may not see them. That is the case if row policies hide some of the table's
+/// rows from the role, or if the role may not read the whole table.
 pub(super) fn redacted(catalog: &Snapshot, role: RoleId, failure: Failure) -> Failure {
     let (Some(table), Some(_)) = (&failure.object().table, failure.detail()) else {
         return failure;
@@ -68,11 +68,12 @@ pub(super) struct Login {
     /// Whether the session has asked for `follower_reads`. It is then limited to what a follower can do, even on the
     /// leader.
     pub is_read_only: bool,
-    /// See [`Session::confine`].
+    /// Whether the session is permanently restricted to reads. See [`Session::confine`].
     pub is_confined: bool,
-    /// Whether a native client has declared that it does not share the session.
+    /// Whether a native client has declared that it has the session to itself. Only then may it begin and end transactions
+    /// with SQL statements.
     pub is_exclusive: bool,
-    /// The length of the chain of async triggers that has led to this session's writes.
+    /// The number of async triggers that fired one another to cause this session's writes.
     pub event_depth: u8,
 }
 
@@ -105,8 +106,8 @@ impl Session {
         Arc::new(who)
     }
 
-    /// Returns the row policy filter that selects the rows of a collection which the role may see, or `None` if it sees
-    /// all. Set `follows` if the filter outlives this statement, so that `now()` advances in it.
+    /// Returns a filter that applies the role's row policies to a collection, or `None` if the role may see all rows. Set
+    /// `follows` if the filter outlives this statement, so that `now()` keeps advancing in the filter.
     pub(super) fn rows_seen(
         &self,
         of: &Arc<Collection>,
@@ -227,7 +228,7 @@ impl Session {
         Ok(())
     }
 
-    /// Gives a setting its default.
+    /// Resets a session setting to its default.
     pub(super) fn reset_setting(&mut self, name: &str) -> Result<()> {
         self.may_change(name)?;
         if name.eq_ignore_ascii_case(SESSION_USER) {

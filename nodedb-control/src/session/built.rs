@@ -9,7 +9,8 @@ use super::Session;
 use super::execution::Execution;
 
 impl Session {
-    /// Prepares and runs a built statement. Its parameters take the types of their values.
+    /// Prepares and runs a statement that the server has built from a template. Parameter types are inferred from the
+    /// values.
     pub async fn run_built(&mut self, statement: &Sql, parameters: &[Value]) -> Result<Execution> {
         let types: Vec<_> = parameters.iter().map(Value::data_type_hint).collect();
         let prepared = self

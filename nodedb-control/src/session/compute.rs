@@ -166,7 +166,7 @@ impl Session {
         self.prepare(&Arc::new(parsed), hints).await
     }
 
-    /// Prepares one statement of a text.
+    /// Prepares one parsed statement. `hints` are the parameter types that the client has declared.
     pub async fn prepare(
         &self,
         parsed: &Arc<Parsed>,
@@ -176,7 +176,8 @@ impl Session {
         prepared.inspect_err(|f| self.activity().failed(&parsed.text, f))
     }
 
-    /// Prepares a part of a prepared statement, or all of it again, with the same parameters.
+    /// Prepares `part` with the same declared parameters as the prepared statement `of`. `part` is either a piece of that
+    /// statement or all of it.
     pub(super) async fn prepare_part(
         &self,
         part: &Arc<Parsed>,
@@ -289,7 +290,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The plan of the statement.
+    /// Builds the statement's plan for this execution.
     pub async fn plan(&self, environment: &Environment) -> Result<Plan> {
         self.plan_by(environment, Bound::instantiate).await
     }

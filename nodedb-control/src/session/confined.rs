@@ -31,7 +31,7 @@ impl Session {
         }
     }
 
-    /// In a confined session, fails for a utility statement that is not known to only read.
+    /// In a confined (permanently read-only) session, rejects a utility statement unless it is known to be read-only.
     pub(super) fn check_confined(&self, parsed: &Parsed) -> Result<()> {
         let reads = match &parsed.statement {
             _ if !self.login.is_confined => true,
@@ -55,8 +55,8 @@ impl Session {
         }
     }
 
-    /// In a confined session, replaces `sessions` with a wrapper through which SQL functions can inspect other sessions but
-    /// not act on them.
+    /// In a confined (permanently read-only) session, replaces `sessions` with a restricted wrapper. SQL functions can then
+    /// inspect other sessions, but not act on them.
     pub(super) fn confine_sessions(&self, sessions: &mut Arc<dyn Sessions>) {
         if self.login.is_confined {
             *sessions = Arc::new(Watched(self.worker.node.clone()));

@@ -52,7 +52,7 @@ pub use binary::ReadBinary;
 pub use merge::Merging;
 pub use options::OutOptions;
 
-/// A COPY that receives rows.
+/// A running `COPY FROM`, which receives rows.
 pub struct CopyIn {
     columns: Columns,
     input: Input,
@@ -123,7 +123,7 @@ impl Held {
     }
 }
 
-/// A COPY that sends rows.
+/// A running `COPY TO`, which sends rows.
 pub struct CopyOut {
     pub execution: Execution,
     pub options: OutOptions,
@@ -180,8 +180,8 @@ impl Session {
         sql!("SELECT {} FROM {}", columns, Sql::relation(&table.name)).tree()
     }
 
-    /// Begins `COPY … FROM STDIN`; `None` when the statement is something else. `read_binary`: reads a field
-    /// of the binary format.
+    /// Begins `COPY … FROM STDIN`, or returns `None` for any other statement. `read_binary` decodes one field of the binary
+    /// format.
     pub fn copy_in(&self, parsed: &Parsed, read_binary: ReadBinary) -> Result<Option<CopyIn>> {
         let parse::Statement::Copy(copy) = &parsed.statement else {
             return Ok(None);
@@ -217,7 +217,7 @@ impl Session {
         self.begin_rows(collection, positions, options, text, read_binary)
     }
 
-    /// Begins a COPY without columns: each empty line is a row of defaults.
+    /// Begins a `COPY FROM` with an empty column list. Each empty input line inserts a row of default values.
     pub fn copy_defaults(&self, table: Arc<Collection>) -> Result<CopyIn> {
         self.check_writable("COPY FROM")?;
         let none = |_: &[u8], _: &DataType, _| Err(Failure::internal("the rows are text"));
@@ -464,7 +464,7 @@ impl CopyIn {
         }
     }
 
-    /// Whether [`CopyIn::push_cells`] may be used.
+    /// Whether rows may be added as already encoded column values, with [`CopyIn::push_cells`].
     pub fn takes_cells(&self) -> bool {
         self.maker.takes_cells()
     }

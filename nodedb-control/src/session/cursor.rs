@@ -231,7 +231,7 @@ fn no_cursor(name: &str) -> Failure {
 }
 
 impl Session {
-    /// The columns of a cursor's rows; 34000 when there is none of this name.
+    /// Returns the result columns of the named cursor. Fails with 34000 if there is no such cursor.
     pub fn cursor_columns(&self, name: &str) -> Result<Arc<[ResultColumn]>> {
         let cursor = self.named.cursors.get(name);
         let columns = cursor.and_then(|cursor| cursor.execution.columns.clone());
@@ -290,7 +290,7 @@ impl Session {
         cursor.map(drop).ok_or_else(|| no_cursor(name))
     }
 
-    /// A name for a cursor that a routine opens without one.
+    /// Generates an unused name for a cursor that a routine opens without a name.
     pub(super) fn unused_cursor_name(&mut self) -> String {
         loop {
             self.named.unnamed += 1;
@@ -301,7 +301,7 @@ impl Session {
         }
     }
 
-    /// Reads all rows of a cursor, so that it outlives its transaction however that ends.
+    /// Reads all rows of a cursor into memory, so that the cursor stays open after its transaction commits or rolls back.
     pub(super) async fn hold_cursor(&mut self, name: &str, deadline: &Deadline) -> Result<()> {
         let cursor = self.named.cursors.remove(name);
         let mut cursor = cursor.ok_or_else(|| no_cursor(name))?;

@@ -208,8 +208,8 @@ impl Session {
         }
     }
 
-    /// Validates the setting that a statement on a database or role stores for new sessions, and replaces the value by its
-    /// canonical form.
+    /// Validates a setting that a statement stores as a default of a database or a role. It replaces the value in
+    /// `statement` with its canonical form.
     pub(super) fn check_stored_setting(&self, statement: &mut SchemaStatement) -> Result<()> {
         let (SchemaStatement::Database(DatabaseStatement {
             action: Action::Set(setting),

@@ -100,7 +100,8 @@ impl Session {
         Ok(analyzed)
     }
 
-    /// Runs `EXPLAIN ANALYZE` for a statement that calls routines. It runs in a transaction, because the routines need one.
+    /// Runs `EXPLAIN ANALYZE` for a statement that calls routines. The statement runs in a transaction, because the
+    /// routines need one.
     pub(super) async fn explain_calling(
         &mut self,
         bound: &Arc<Bound>,

@@ -62,7 +62,8 @@ enum Reading {
 }
 
 impl<'a> Member<'a> {
-    /// Prepares a read from the consumer group `group`. `reading` is the command under which the calling statement reads.
+    /// Prepares a read from the consumer group `group`. `reading` is the calling statement's command, which determines the
+    /// snapshot that the statement reads.
     pub fn new(
         session: &'a Session,
         deadline: &'a Deadline,

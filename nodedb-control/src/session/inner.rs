@@ -43,7 +43,8 @@ pub(super) struct Inner {
     pub is_isolated: Cell<bool>,
     pub notices: Rc<Notices>,
     pub tracing: super::trace::Tracing,
-    /// The row that records the current run of a schedule. It is kept here until it is committed.
+    /// The row that records the schedule run in progress. The session keeps a copy until the row is committed, so that it
+    /// can insert the row again after a rollback.
     pub claim: RefCell<Option<nodedb_bridge::plan::RowWrite>>,
     pub model_calls: Cell<super::model::Calls>,
 }
@@ -72,7 +73,7 @@ impl Drop for Nested {
 }
 
 impl Inner {
-    /// Notes that the innermost routine runs for a trigger.
+    /// Marks the innermost running routine as a trigger function, at trigger nesting depth `depth`.
     pub fn mark_trigger(&self, depth: usize) {
         if let Some(level) = self.levels.borrow_mut().last_mut() {
             level.trigger_depth = depth;
@@ -106,8 +107,8 @@ impl Inner {
         levels.last().map(|level| level.deadline.clone())
     }
 
-    /// The command under which a non-volatile function reads, which is that of its calling statement. `None` outside of
-    /// such a function.
+    /// Inside a non-volatile function, returns the command of the calling statement, because the function must see the same
+    /// data. Returns `None` outside of such a function.
     pub fn reads_as(&self) -> Option<Command> {
         self.levels.borrow().last()?.reads_as.clone()
     }
@@ -137,7 +138,7 @@ impl Inner {
         format!("\0{}", self.savepoints.replace(self.savepoints.get() + 1))
     }
 
-    /// Sets whether the next inner statement, a `CALL` or a `DO`, may end the transaction.
+    /// Sets whether the next `CALL` or `DO` statement inside a routine may end the transaction.
     pub fn pass_commit(&self, may_commit: bool) {
         self.passes_commit.set(may_commit);
     }
@@ -161,9 +162,9 @@ impl Prepared {
 }
 
 impl Session {
-    /// Begins a call of a routine. Fails with 54001 beyond [`ROUTINE_DEPTH_MAX`].
+    /// Begins a call of a routine. Fails with 54001 if routines would be nested deeper than [`ROUTINE_DEPTH_MAX`].
     ///
-    /// `reads_as`: the command of the calling statement, if the routine is not volatile.
+    /// For a non-volatile routine, `reads_as` is the command of the calling statement, so that both see the same data.
     pub(super) fn enter_routine(
         &self,
         deadline: &Deadline,

@@ -117,12 +117,12 @@ impl Session {
         self.worker.node.account_in(&self.kept.statements)
     }
 
-    /// The claimant whose fair share of resources the session uses.
+    /// Returns the party that is charged for the session's use of shared resources, so that each party gets a fair share.
     pub fn claimant(&self) -> Claimant {
         self.kept.statements.claimant()
     }
 
-    /// Creates a delegate that computes on the session's behalf, for work that outlives the current statement.
+    /// Creates a handle that runs computations on the session's behalf. It is for work that outlives the current statement.
     pub(super) fn delegate(&self) -> Delegate {
         Delegate {
             threads: self.worker.node.offload.get().cloned(),
@@ -143,8 +143,8 @@ impl Session {
         Ok(Paused { _memory })
     }
 
-    /// Keeps a statement that was prepared from `text`, and charges the session for it plus `more` bytes. Fails with 53200
-    /// if not even the text fits.
+    /// Keeps a statement that was prepared from `text`. Charges the statement's memory plus `more` bytes to the session.
+    /// Fails with 53200 if there is no memory even for the text.
     pub fn keep_statement(
         &self,
         text: &str,

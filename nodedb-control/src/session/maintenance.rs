@@ -26,8 +26,8 @@ pub(super) fn table_changed() -> Failure {
 }
 
 impl Session {
-    /// A session for a job that works on rows by their keys or through `RunAs`. It cannot bind a statement that names a
-    /// table.
+    /// Creates a session for a background job that accesses rows by their keys or through `RunAs`. The session cannot bind
+    /// a statement that names a table.
     pub fn of_node(worker: &Rc<Worker>, origin: Origin) -> Result<Session> {
         Session::of_job(worker, origin, RoleId::OWNER)
     }
@@ -56,8 +56,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Allows a session from [`Session::of_owner`] to use an additional table. The session sees all its rows if it has the
-    /// same owner as the first table or a foreign key to it. Otherwise the granted privileges apply.
+    /// Allows a session from [`Session::of_owner`] to use an additional table. The session sees all rows of `table` if that
+    /// table has the same owner as the first table, or a foreign key to the first table. Otherwise normal privileges apply.
     pub fn include(&mut self, table: &Arc<Collection>) {
         let tables = &mut self.login.tables;
         if !tables.is_empty() && tables.iter().all(|known| known.name != table.name) {

@@ -152,7 +152,7 @@ pub struct Session {
     preparing: Preparing,
     kept: kept::Kept,
     inner: Rc<inner::Inner>,
-    /// Whether the client can pause the statement that is about to start.
+    /// Whether the client can pause the next statement by fetching only some of its rows from a portal.
     pub is_pausing: bool,
 }
 
@@ -308,7 +308,7 @@ impl Session {
         self.registered.id.0 as u32
     }
 
-    /// The session's cancel flag, for a listener that notices that its client is gone.
+    /// Returns the session's cancel flag. A listener sets the flag when it notices that the client has disconnected.
     pub fn cancel(&self) -> &Arc<cancel::Cancel> {
         &self.registered.cancel
     }

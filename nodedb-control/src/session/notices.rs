@@ -28,7 +28,7 @@ impl Notices {
         self.bytes.get() == 0
     }
 
-    /// Whether the queue is filling up, so that the listener should get a chance to send the notices.
+    /// Whether the notice queue is filling up. If so, the listener should be given a chance to send the notices.
     pub(super) fn is_filling(&self) -> bool {
         self.bytes.get() >= NOTICE_BYTES_MAX / 2 && self.dropped.get() == 0
     }

@@ -55,7 +55,7 @@ impl Session {
         Ok(Execution::done(Tag::Plain(tag)))
     }
 
-    /// Runs a statement that calls `pg_notify` to completion, then queues its notifications for the commit.
+    /// Runs a statement that calls `pg_notify`. Once the statement has completed, queues its notifications for the commit.
     pub(super) async fn run_notifying(
         &self,
         run: impl Future<Output = Result<Execution>>,

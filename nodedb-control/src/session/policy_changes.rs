@@ -8,15 +8,16 @@ use crate::node::cancel::Deadline;
 use crate::transaction::{SchemaVersions, StatementContext};
 
 impl Session {
-    /// Records the current epoch of row policy changes. Call it before a plan is checked against the catalog.
+    /// Records the current value of the counter of row policy changes (the policy epoch). Call it before a plan is checked
+    /// against the catalog.
     pub(super) fn note_policies(&self) {
         self.preparing
             .policies
             .set(self.worker.node.policy_changes.epoch());
     }
 
-    /// Creates the statement context for running a plan, with the policy epoch that `note_policies` recorded before the
-    /// plan was checked.
+    /// Creates the statement context for running a plan. The context carries the policy epoch that `note_policies` recorded
+    /// before the plan was checked, so later changes of row policies are detected.
     pub(super) fn planned_context(
         &self,
         tables: SchemaVersions,
@@ -27,8 +28,8 @@ impl Session {
         context
     }
 
-    /// Returns whether a commit has changed the row policies of `tables` since the epoch `seen`. Waits until the catalog
-    /// shows such a change.
+    /// Returns whether a commit has changed the row policies of `tables` since the policy epoch `seen`. If so, first waits
+    /// until the change is visible in the catalog.
     pub(super) async fn wait_for_policies(
         &self,
         seen: Epoch,

@@ -53,7 +53,8 @@ pub struct Schedules {
 }
 
 impl Schedules {
-    /// Returns a factory that creates the schedule job of each database. The jobs share the node's limit on runs.
+    /// Returns a factory for the background jobs that run schedules, one job per database. The jobs share the node's limit
+    /// on schedule runs.
     pub fn factory() -> impl Fn() -> Schedules + Send {
         let all_runs = Shares::default();
         move || Schedules {

@@ -128,8 +128,8 @@ impl Session {
         Box::pin(async move { Session::change(&worker, tag, &deadline, is_loading, whole).await })
     }
 
-    /// Whether a superuser has turned `check_function_bodies` off, as dumps do. Definitions then get higher size and time
-    /// limits, so that a definition that was only just accepted can be loaded again (C1).
+    /// Whether the session is loading a dump, which is assumed if a superuser has turned `check_function_bodies` off. Size
+    /// and time limits for definitions are then raised, so that a definition close to a limit can still be restored (C1).
     pub(super) fn is_loading(&self) -> bool {
         self.settings
             .get("check_function_bodies")
@@ -137,8 +137,8 @@ impl Session {
             && self.who().is_superuser
     }
 
-    /// Runs a schema change in a separate task, so that it comes to an end whatever the client does. If the statement is
-    /// cancelled, times out or is dropped, the task is asked to stop, and decides itself whether it does.
+    /// Runs a schema change in a separate task, so that it reaches an end even if the client disconnects. If the statement
+    /// is cancelled, times out or is dropped, the task gets a request to stop, which it may ignore.
     pub(super) async fn change<T>(
         worker: &Rc<Worker>,
         tag: &'static str,

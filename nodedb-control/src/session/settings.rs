@@ -545,7 +545,7 @@ impl Settings {
         self.store(known("is_superuser"), value.to_owned());
     }
 
-    /// Isolation of new transactions.
+    /// Returns the default isolation level for new transactions.
     pub fn isolation(&self) -> Isolation {
         self.isolation
     }
@@ -616,7 +616,7 @@ impl Settings {
     }
 }
 
-/// Fails with 54000 if settings take more than a session may keep.
+/// Fails with 54000 if `bytes` exceeds the memory limit for the settings of one session.
 pub(super) fn check_settings_bytes(bytes: usize) -> Result<()> {
     if bytes <= SETTINGS_BYTES_MAX {
         return Ok(());

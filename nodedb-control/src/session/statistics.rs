@@ -57,8 +57,8 @@ impl Counted {
         }
     }
 
-    /// Counts a statement that has succeeded with no transaction left open as one commit, unless it has itself ended a
-    /// transaction.
+    /// Counts one commit in the statistics, after a statement has succeeded and left no transaction open. Counts nothing if
+    /// the statement itself ended a transaction.
     pub fn succeed_alone(&mut self) {
         if !self.has_ended {
             self.end_transaction(true);
@@ -66,8 +66,8 @@ impl Counted {
         self.has_ended = false;
     }
 
-    /// Counts a statement that has failed with no transaction left open as one rollback, unless it has itself ended a
-    /// transaction.
+    /// Counts one rollback in the statistics, after a statement has failed and left no transaction open. Counts nothing if
+    /// the statement itself ended a transaction.
     pub fn fail_alone(&mut self) {
         if !self.has_ended {
             self.end_transaction(false);
@@ -76,7 +76,7 @@ impl Counted {
     }
 }
 
-/// A statement that is being measured.
+/// The measurement of one running statement for `pg_stat_statements`.
 pub(super) struct Measurement {
     node: Arc<Node>,
     key: Key,
@@ -109,7 +109,8 @@ impl Measurement {
 }
 
 impl Session {
-    /// Adds a prepared statement or a cursor to the session's listed objects, until the returned value is dropped.
+    /// Adds an entry to the session's list of prepared statements and cursors. Dropping the returned value removes the
+    /// entry.
     pub fn list_object(&self, name: &str, text: Arc<str>, details: Details) -> Listing {
         let now_us = now_us(&self.worker.node.clock);
         self.activity().listed.add(name, text, details, now_us)

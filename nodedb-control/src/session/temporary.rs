@@ -50,7 +50,8 @@ fn own(name: &ObjectName) -> Result<ObjectName> {
 }
 
 impl Session {
-    /// Puts the name of a new temporary relation into the session's own schema.
+    /// If the statement creates a temporary table, view or sequence, qualifies the new name with the session's temporary
+    /// schema.
     pub(super) fn with_temporary_name(
         &mut self,
         mut statement: SchemaStatement,
@@ -81,8 +82,8 @@ impl Session {
         Ok(())
     }
 
-    /// Called after a table with an `ON COMMIT` action was created. From now on each commit runs these actions. Outside of
-    /// a transaction they run at once, for the creating statement.
+    /// Makes every later commit of the session run `ON COMMIT` actions. Call it after creating a table with such an action.
+    /// Outside of a transaction, the actions also run immediately.
     pub(super) async fn begin_at_commit(&mut self) -> Result<()> {
         self.at_commit = true;
         if !self.is_in_transaction() {
@@ -98,7 +99,7 @@ impl Session {
         self.at_commit && !self.is_in_transaction()
     }
 
-    /// Carries out `ON COMMIT` in the transaction that is about to commit.
+    /// Runs the `ON COMMIT` actions of temporary tables, in the transaction that is about to commit.
     pub(super) async fn before_commit(&mut self, deadline: &Deadline) -> Result<()> {
         let catalog = self.catalog();
         let own = self.info.path.temporary.as_deref();

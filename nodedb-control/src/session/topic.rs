@@ -38,7 +38,7 @@ const PAUSE_US_MAX: i128 = 60_000_000;
 /// Messages that one transaction deletes.
 const DELETED_AT_A_TIME: u64 = 4096;
 
-/// Queues messages of one topic for the commit.
+/// A handle for publishing to one topic. It queues the messages until the transaction commits.
 pub(super) struct Publisher {
     account: Arc<MemoryAccount>,
     command: Command,
@@ -97,7 +97,8 @@ fn check_size(bytes: usize) -> Result<()> {
 }
 
 impl Session {
-    /// Creates a statement context with a new command of the open transaction, even inside a function that is not volatile.
+    /// Creates a statement context that can write in the open transaction. It always begins a new command, even inside a
+    /// non-volatile function.
     pub(super) fn writing_context(&self, deadline: &Deadline) -> Result<StatementContext> {
         let mut context = self.statement_context([].into(), deadline);
         context.command = Some(context.require_command()?.again().at_newest());

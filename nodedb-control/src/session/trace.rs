@@ -123,8 +123,8 @@ impl Session {
         Some(span)
     }
 
-    /// Resets the trace of the transaction when one begins without a statement, so that it does not continue an earlier
-    /// trace.
+    /// Clears the session's transaction trace, so that a new transaction does not continue the trace of an earlier one.
+    /// Call it when a transaction begins without a SQL statement.
     pub(super) fn trace_transaction(&self) {
         self.inner.tracing.of_transaction.set(None);
     }

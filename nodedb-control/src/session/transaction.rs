@@ -76,8 +76,8 @@ impl Session {
         }
     }
 
-    /// Sets whether a native client has the session to itself. Only then may it begin and end transactions with SQL
-    /// statements.
+    /// Sets whether a client of the native protocol has exclusive use of the session. Only such a client may begin and end
+    /// transactions with SQL statements.
     pub fn set_exclusive(&mut self, is_exclusive: bool) {
         self.login.is_exclusive = is_exclusive;
     }
@@ -355,7 +355,8 @@ impl Session {
         self.leave(true);
     }
 
-    /// Makes a setting's change outlast the transaction: forgets the value that would be restored after a `SET LOCAL`.
+    /// Makes the current value of a setting outlast the transaction. It discards the old value that an earlier `SET LOCAL`
+    /// saved for restoring.
     pub(super) fn set_for_good(&mut self, name: &str) {
         let local = &mut self.block.local;
         local.retain(|(known, _)| !known.eq_ignore_ascii_case(name));

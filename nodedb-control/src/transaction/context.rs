@@ -27,7 +27,7 @@ pub type SchemaVersions = Arc<[(CollectionId, SchemaVersion)]>;
 /// No collection has this version.
 const NO_VERSION: SchemaVersion = SchemaVersion(u32::MAX);
 
-/// Lists the session's settings, which nested statements need for binding.
+/// A callback that lists the session's settings. Nested statements need the settings for binding.
 pub type ShownSettings = Rc<dyn Fn() -> Vec<Setting>>;
 
 /// The session, the transaction and the limits of a running statement.
@@ -43,7 +43,7 @@ pub struct StatementContext {
     pub schema_versions: SchemaVersions,
     /// The version of the catalog that the statement was planned for.
     pub catalog_version: u64,
-    /// The epoch of row policy changes that the statement's plan is based on.
+    /// The value of the counter of row policy changes when the statement's plan was checked against the catalog.
     pub policies: Epoch,
     /// A flag that is set when the statement broadcasts a query to all cores.
     pub asked_all: Rc<Cell<bool>>,
@@ -52,9 +52,9 @@ pub struct StatementContext {
     pub lock_timeouts: LockTimeouts,
     /// The accuracy that the statement's nearest-neighbour searches must have.
     pub accuracy: Accuracy,
-    /// The isolation level for autocommit.
+    /// The isolation level to use if the statement runs in autocommit mode.
     pub isolation: Isolation,
-    /// The table locks of a write outside of a transaction. They are held while any part of it runs.
+    /// The shared table locks of an autocommit write. They are held until every part of the write has finished.
     pub shared: Option<Rc<dyn Any>>,
     /// The state of the statement's calls to sequence functions. `None` if it calls none.
     pub(crate) sequences: Option<Arc<Calls>>,
@@ -86,8 +86,8 @@ impl StatementContext {
         routines.ok_or_else(|| Failure::unsupported("calling a routine in this statement"))
     }
 
-    /// Returns a context that sees the writes of the routines called so far. It has a new command if they have run
-    /// statements, and is unchanged otherwise.
+    /// Returns a context that sees the writes of the routines called so far. If those routines have run statements, the
+    /// context gets a new command. Otherwise it is returned unchanged.
     pub(crate) fn after_routines(&self) -> Cow<'_, StatementContext> {
         match (&self.routines, &self.command) {
             (Some(routines), Some(command)) if routines.have_passed(command) => {
@@ -147,8 +147,8 @@ impl StatementContext {
         )
     }
 
-    /// Builds the statement data for requests that write inside a transaction. It carries the transaction's snapshot if the
-    /// transaction keeps one, and the current time otherwise.
+    /// Builds the statement data for requests that write inside a transaction. The data carries the transaction's snapshot
+    /// if all statements share one, and the current commit clock time otherwise.
     pub(crate) fn within_statement(&self) -> Arc<Statement> {
         let transaction_ref = self.command.as_ref().map(|command| match &self.routines {
             Some(routines) if routines.have_passed(command) => command.renumbered(),
@@ -188,8 +188,8 @@ impl StatementContext {
         changes.has_changed(self.policies, self.tables())
     }
 
-    /// Fails with 40001 (retry) if row policies have changed since the statement was planned. With
-    /// [`StatementContext::snapshot`] alone, the cores would report this only later.
+    /// Fails with 40001 (retry) if row policies have changed since the statement was planned. This is an early check: the
+    /// cores would report the same error later, for a read begun with [`StatementContext::snapshot`].
     pub(crate) fn check_policies(&self) -> Result<()> {
         let message = "the row policies have changed since the statement was planned";
         match self.has_old_policies() {

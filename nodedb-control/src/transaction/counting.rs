@@ -10,7 +10,8 @@ use super::StatementContext;
 use crate::catalog::Snapshot;
 use crate::node::statistics::{DatabaseCounters, TableCounters};
 
-/// The facts about a write that the table statistics need. They are copied from the plan, because the write consumes it.
+/// The details of a write that the table statistics need. They are copied from the plan in advance, because running the
+/// write consumes the plan.
 #[derive(Clone, Copy)]
 pub(crate) struct CountedWrite {
     table: CollectionId,

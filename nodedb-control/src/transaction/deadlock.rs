@@ -37,8 +37,8 @@ pub(crate) async fn unless_deadlocked<T>(
     .await
 }
 
-/// Awaits work that may wait for locks, and fails with 40P01 if `who` is chosen as a deadlock victim. `who` may also stand
-/// for a session without a transaction.
+/// Awaits work that may wait for locks, and fails with 40P01 if `who` is chosen as a deadlock victim. `who` identifies a
+/// transaction, or a session that is not in one.
 pub(super) async fn unless_in_cycle<T>(
     context: &StatementContext,
     who: TxnId,

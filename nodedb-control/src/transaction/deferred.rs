@@ -59,9 +59,10 @@ struct Entry {
 /// The deferred checks of a transaction.
 #[derive(Default)]
 pub struct Deferred {
-    /// The transaction's writes to synced tables. Pulls look at these keys after the transaction has ended.
+    /// The keys that the transaction has written in synced tables. Replicas' pull requests read these keys again after the
+    /// transaction has ended.
     pub(super) synced: RefCell<Option<crate::node::sync::Writing>>,
-    /// The innermost running trigger, if it belongs to a subscribed table.
+    /// The innermost running trigger, if it is on a table of a sync subscription.
     pub(crate) firing: RefCell<Option<nodedb_sync::Trigger>>,
     pub(crate) replay: super::replay::Replay,
     entries: RefCell<Vec<Entry>>,
@@ -169,7 +170,7 @@ impl Deferred {
         self.replay.undo(from);
     }
 
-    /// Notes that the statement with this number writes a table.
+    /// Records that the statement numbered `command` writes to `table`, if that table has an async trigger.
     pub(crate) fn note_write(&self, command: CommandNumber, table: &Collection) {
         if table.triggers.iter().any(|trigger| trigger.is_async) && !self.has_async_events(table.id)
         {
@@ -177,7 +178,7 @@ impl Deferred {
         }
     }
 
-    /// Whether the commit will give events to an async trigger of this table.
+    /// Whether the transaction has written rows of this table that will fire an async trigger after the commit.
     pub(crate) fn has_async_events(&self, table: CollectionId) -> bool {
         self.async_writes
             .borrow()

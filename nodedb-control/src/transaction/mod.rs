@@ -129,7 +129,7 @@ pub struct Command {
     snapshot: Option<SnapshotGuard>,
 }
 
-/// A guard that keeps the row versions that a statement sees, for as long as its rows are being read.
+/// A guard that keeps the row versions visible to a statement from being freed while its result is still being read.
 pub struct Cursor {
     reading: Rc<RefCell<BTreeMap<CommandNumber, u32>>>,
     lost: Rc<RefCell<Vec<(CommandNumber, CommandNumber)>>>,
@@ -228,7 +228,7 @@ impl Transaction {
         tables
     }
 
-    /// Whether a statement that is waiting for a routine to return has any table in use.
+    /// Whether any table is in use by a statement of this transaction that is waiting for a routine to return.
     pub(crate) fn has_tables_in_use(&self) -> bool {
         let all = self.in_use.borrow();
         all.iter()
@@ -278,8 +278,8 @@ impl Transaction {
         self.is_audited.set(true);
     }
 
-    /// Records that the transaction has written these keys of a synced table. Pulls look at them again after the
-    /// transaction has ended.
+    /// Records that the transaction has written these keys of a synced table. Replicas' pull requests read these keys again
+    /// after the transaction has ended.
     pub(crate) fn note_synced(&self, table: CollectionId, keys: sync::Keys) {
         let mut synced = self.deferred.synced.borrow_mut();
         let writing =
@@ -340,7 +340,8 @@ impl Transaction {
         }
     }
 
-    /// Returns a guard that keeps the row versions that the statement with the number `command` sees, until it is dropped.
+    /// Returns a guard that preserves the row versions visible to the statement numbered `command`. Dropping the guard
+    /// releases them.
     pub(crate) fn cursor_at(&self, command: CommandNumber) -> Cursor {
         *self.reading.borrow_mut().entry(command).or_insert(0) += 1;
         Cursor {
@@ -361,8 +362,8 @@ impl Transaction {
         guard.clone()
     }
 
-    /// Fails with 40001 if a schema change has filled one of the collections after the transaction's snapshot was taken.
-    /// Never fails at `READ COMMITTED`.
+    /// Fails with 40001 if a schema change has rewritten or populated one of the collections since the transaction took its
+    /// snapshot. The snapshot cannot see those rows. Never fails at `READ COMMITTED`.
     pub fn check_filled(&self, schema_versions: &[(CollectionId, SchemaVersion)]) -> Result<()> {
         if self.isolation() == Isolation::ReadCommitted {
             return Ok(());
@@ -453,8 +454,9 @@ impl Transaction {
         self.worker.dispatcher.owners(shards.iter().copied())
     }
 
-    /// Rolls back the statement of `point` and all later statements. `point` must have been created before that statement
-    /// wrote, because the cores keep earlier row versions only for a savepoint or a [`Cursor`].
+    /// Rolls back the statement for which `point` was created, and all later statements. `point` must have been created
+    /// before that statement wrote anything, because the cores keep earlier row versions only for a savepoint or a
+    /// [`Cursor`].
     pub(crate) async fn undo(&self, point: &Cursor, keeps_locks: bool) -> Result<()> {
         self.undo_from(point.command, keeps_locks).await
     }
@@ -687,7 +689,7 @@ async fn abort(worker: Rc<Worker>, txn: TxnId, cores: Vec<CoreId>, steps: Vec<Le
 }
 
 impl Command {
-    /// Returns a guard that keeps the row versions that this command sees, until it is dropped.
+    /// Returns a guard that preserves the row versions visible to this command. Dropping the guard releases them.
     pub fn cursor(&self) -> Cursor {
         self.transaction.cursor_at(self.transaction_ref.command)
     }
@@ -699,9 +701,9 @@ impl Command {
         (is_serializable && !self.is_newest).then_some(&self.transaction.reads)
     }
 
-    /// Whether the rows that the command sees are sure to satisfy the foreign keys. An older snapshot may predate a foreign
-    /// key, or contain rows that reference a row that the transaction has deleted. The transaction's own writes may not be
-    /// checked yet.
+    /// Whether all rows visible to this command are guaranteed to satisfy the foreign keys. There is no guarantee with an
+    /// older snapshot, which may predate a foreign key or still show references to a row that the transaction has deleted.
+    /// There is also none if the transaction's own writes may be unchecked.
     pub(crate) fn sees_foreign_keys_hold(&self) -> bool {
         self.snapshot.is_none()
             && self.transaction.isolation() == Isolation::ReadCommitted
@@ -729,8 +731,8 @@ impl Command {
         }
     }
 
-    /// Fails with 40001 if the transaction keeps one snapshot and is about to change a row version that is newer than that
-    /// snapshot.
+    /// Fails with 40001 if the command is about to change a row version that is newer than the transaction's snapshot.
+    /// Applies only if the command reads the latest committed data while the transaction keeps a single snapshot.
     pub(super) fn check_seen(&self, rows: &[StagedRow]) -> Result<()> {
         if !self.is_newest || !self.transaction_ref.keeps_snapshot {
             return Ok(());
@@ -746,9 +748,11 @@ impl Command {
         }
     }
 
-    /// Chooses the error for a duplicate key that another transaction has inserted since the snapshot. Returns 40001
-    /// instead of 23505 if the statement has an `ON CONFLICT` on one of `arbiters`, or if a serializable transaction has
-    /// read the table without seeing that row. In those cases 23505 would be a contradiction.
+    /// Chooses the error for a duplicate key that another transaction inserted after this one took its snapshot.
+    ///
+    /// Returns 40001 if the statement has an `ON CONFLICT` on the violated constraint (one of `arbiters`), or if a
+    /// serializable transaction has read the table without seeing the row. In those cases 23505 would be inconsistent.
+    /// Otherwise returns the 23505 error.
     pub(super) fn unseen_duplicate(&self, failure: Failure, arbiters: &[String]) -> Failure {
         let object = failure.object();
         let is_arbiter = object
@@ -780,7 +784,8 @@ impl Command {
         Arc::new(transaction_ref)
     }
 
-    /// A command that reads at this one's snapshot, and also sees all that the transaction has written so far.
+    /// Returns a copy of this command that keeps its snapshot but also sees everything that the transaction has written so
+    /// far.
     pub(crate) fn with_own_writes(&self) -> Command {
         Command {
             transaction_ref: self.again().transaction_ref,

@@ -80,8 +80,8 @@ fn too_many() -> Failure {
     Failure::new(SqlState::ProgramLimitExceeded, message).with_detail(detail)
 }
 
-/// The notifications and `LISTEN` changes that a transaction has queued for its commit. It is boxed, so the usual empty
-/// outbox costs only one pointer.
+/// The notifications and `LISTEN` changes that a transaction has queued for its commit. The queue is boxed, so the usual
+/// empty outbox takes only one pointer.
 #[derive(Default)]
 pub struct Outbox(RefCell<Option<Box<Queued>>>);
 
@@ -188,7 +188,8 @@ impl StatementNotifications {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Accepts notifications from now on. The caller must [`take`](Self::take) them.
+    /// Starts collecting the statement's `pg_notify` notifications. The caller must later fetch them with
+    /// [`take`](Self::take).
     pub fn open(&self, account: Arc<MemoryAccount>) {
         *self.lock() = Some(Distinct::new(account));
     }

@@ -16,15 +16,16 @@ type Steps = Vec<(CommandNumber, Option<RowWrite>)>;
 
 #[derive(Default)]
 pub(crate) struct Replay {
-    /// The id of the replica whose changes are applied. It also counts as the writer of the rows that cascades and triggers
-    /// change.
+    /// The id of the sync replica whose changes are being applied. That replica also counts as the writer of rows that
+    /// cascades and triggers change.
     pub replica: RefCell<Option<String>>,
     pub is_relaxed: Cell<bool>,
     postponed: RefCell<BTreeMap<Entry, Steps>>,
 }
 
 impl Replay {
-    /// Postpones the insert of a unique index entry to the end of a relaxed replay, when constraints are checked.
+    /// Postpones the insert of a unique index entry until all of a replica's changes are applied. Used in a relaxed replay,
+    /// which checks constraints only at its end.
     pub fn postpone(&self, command: CommandNumber, entry: Entry, insert: RowWrite) {
         let mut all = self.postponed.borrow_mut();
         all.entry(entry).or_default().push((command, Some(insert)));
@@ -45,7 +46,8 @@ impl Replay {
         }
     }
 
-    /// Ends a relaxed replay. Returns the postponed inserts by their tables and indexes.
+    /// Ends a relaxed replay, which applies a replica's changes with constraint checks postponed. Returns the postponed
+    /// inserts of unique index entries, grouped by table and index.
     pub fn finish(&self) -> BTreeMap<(CollectionId, IndexId), Vec<RowWrite>> {
         self.is_relaxed.set(false);
         let mut all = BTreeMap::<_, Vec<_>>::new();

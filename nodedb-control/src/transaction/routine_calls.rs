@@ -25,8 +25,8 @@ pub struct Invocation {
     /// The arguments: one value for each input parameter, of the parameter's actual type.
     pub arguments: Vec<Value>,
     pub trigger: Option<TriggerData>,
-    /// The role that was current when the call was caused, such as the table's owner in a referential action. `None` means
-    /// the session's role.
+    /// The role that was in effect where the call originated, such as the table's owner in a referential action. `None`
+    /// means the session's role.
     pub role: Option<RoleId>,
 }
 
@@ -245,14 +245,15 @@ impl RoutineCalls {
         Arc::new(Port { sender, role })
     }
 
-    /// Sets the command under which the statement reads from now on. The non-volatile functions that it calls read under
-    /// the same command.
+    /// Makes the statement read with `command`, and thus at its snapshot, from now on. The non-volatile functions that the
+    /// statement calls use the same command.
     pub(crate) fn read_as(&self, command: Command) {
         let cursor = command.cursor();
         self.shared.reading.replace(Some((command, cursor)));
     }
 
-    /// From now on routines run as `role`, and can change neither tables nor the session.
+    /// Restricts the routines that the statement calls from now on: they run as `role`, and can change neither tables nor
+    /// the session.
     pub(crate) fn restrict_to(&self, role: RoleId) {
         self.shared.restricted_to.set(Some(role));
     }

@@ -62,14 +62,16 @@ struct Use {
     remembered: Option<i64>,
 }
 
-/// The access mode of a statement, as its transaction and its session allow.
+/// The access mode of a statement: whether its transaction and session allow it to write, take locks and send
+/// notifications.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
     ReadWrite,
     ReadOnly,
-    /// Read-only, and without locks and notifications: on a follower these would not reach the leader's sessions.
+    /// A read-only session on a follower. Locks and notifications are refused, because they would not reach the sessions on
+    /// the leader.
     FollowerReads,
-    /// Read-only, and without locks and notifications, because the session must have no effect on other sessions.
+    /// A read-only session that must have no effect on other sessions. Locks and notifications are refused.
     Confined,
 }
 
@@ -234,8 +236,8 @@ impl Calls {
         self.lock().iter().any(|used| used.is_set)
     }
 
-    /// Gives the sequence values that the statement has taken back to their sequences, unless another statement has taken
-    /// more since. Called before a retry.
+    /// Puts back the sequence values that the statement has taken, before a retry. Skips a sequence from which another
+    /// statement has taken values since.
     pub fn give_back(&self) {
         self.locks.begin_again();
         self.notifications.take();

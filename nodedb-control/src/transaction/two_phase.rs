@@ -64,8 +64,10 @@ pub(crate) async fn commit(
 }
 
 /// Commits an open transaction whose rows are already on the cores, and returns the commit timestamp. `shards` must be
-/// ascending. `check` is the read set of a serializable transaction. `is_small` means that the cores log the transaction as
-/// fast one after the other as in parallel.
+/// ascending. `check` is the read set of a serializable transaction.
+///
+/// If `is_small` is set and there is no `check`, the deciding core prepares last and logs its rows together with the commit
+/// decision.
 pub(super) async fn end(
     context: StatementContext,
     txn: TxnId,

@@ -33,7 +33,8 @@ pub(super) struct Fairness {
 }
 
 impl Fairness {
-    /// Returns true if the role is paused. The task is then registered, and [`Fairness::resume`] wakes it.
+    /// Returns whether the role is paused for using too much of the worker's time. If so, registers `task`, which
+    /// [`Fairness::resume`] will wake.
     pub fn holds(&self, role: RoleId, task: &Waker) -> bool {
         let mut paused = self.paused.borrow_mut();
         let tasks = paused.get_mut(&role);

@@ -28,7 +28,7 @@ use crate::shutdown::{self, FAREWELL, GRACE, Stage};
 /// A job for a control worker. It runs to completion on that worker's thread.
 pub type Job = Box<dyn FnOnce(Rc<Worker>) -> LocalBoxFuture<'static, ()> + Send>;
 
-/// The settings for how workers communicate with the cores.
+/// The settings that control how workers communicate with the cores.
 #[derive(Clone, Copy, Debug)]
 pub struct PoolConfig {
     /// The maximum number of reply streams that a worker may have open with one core. It is the capacity of the doorbell
@@ -36,8 +36,8 @@ pub struct PoolConfig {
     pub streams_max: usize,
     /// How long an idle worker polls before it parks, in nanoseconds. It is 0 on machines with few processors.
     pub spin_ns: u64,
-    /// Whether cores that get a request together are kept on separate processors. Set when the machine has exactly one
-    /// processor for each core.
+    /// Whether data plane cores that receive a request at the same time are kept on separate CPUs. Set when the machine has
+    /// exactly one CPU for each core.
     pub spreads: bool,
 }
 
@@ -64,7 +64,7 @@ pub struct Threads {
     node: Arc<Node>,
 }
 
-/// Starts a worker for each of `ends`.
+/// Starts one control worker thread for each element of `ends`, which holds that worker's ends of the rings to the cores.
 pub fn start(
     ends: Vec<WorkerEnds>,
     node: &Arc<Node>,
@@ -127,7 +127,7 @@ impl Pool {
 }
 
 impl Threads {
-    /// Ends every session, as [`crate::shutdown`] says, and joins the threads.
+    /// Ends all sessions in the stages that [`crate::shutdown`] describes, and joins the worker threads.
     pub fn stop(self) {
         self.node.shutdown.advance(Stage::Stopping);
         for thread in self.threads {

@@ -23,9 +23,11 @@ impl AsRawFd for Watched {
     }
 }
 
-/// Turns a worker's doorbells into task wake-ups, until the future is dropped. On the first worker, `upcalls` has one ring
-/// per core, and each upcall is passed to `on_upcall`. It polls for `spin_ns` before it sleeps, and lets the worker's
-/// sockets and other tasks run in between. Fails if Tokio cannot watch the eventfd.
+/// Wakes a worker's tasks when the cores signal replies (ring a doorbell). Runs until the future is dropped. When idle, it
+/// polls for `spin_ns` before it sleeps, and lets the worker's sockets and other tasks run between polls.
+///
+/// On the first worker, `upcalls` has one ring per core, and each message from these rings is passed to `on_upcall`. Fails
+/// if Tokio cannot watch the eventfd.
 pub async fn pump(
     mut bells: Pump,
     mut upcalls: Vec<rtrb::Consumer<Upcall>>,

@@ -24,8 +24,8 @@ pub(super) async fn proposed(
     encoded(context, checks, Checked::Proposed, rows).await
 }
 
-/// Runs the check queries on the existing rows that an upsert conflicts with, before any expression of the upsert sees
-/// them.
+/// Checks the existing rows that an upsert conflicts with against row policies and the check options of views. This happens
+/// before any expression of the upsert sees those rows.
 pub(super) async fn conflicting(
     context: &StatementContext,
     checks: &CheckQueries,

@@ -174,7 +174,8 @@ impl Load {
         self.targets[target].shards[usize::from(shard.0)].push(row);
     }
 
-    /// Sends the buffered rows that are enough for a full request. Waits while a core has too many requests in flight.
+    /// Sends each of the load's buffers that holds enough rows for a full request. Waits while a core has too many requests
+    /// in flight.
     pub async fn send_full(&mut self) -> Result<()> {
         let request_bytes = self.context.worker.node.config.load_bytes_min / 2;
         let mut is_sent = false;

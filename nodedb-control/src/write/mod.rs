@@ -76,7 +76,7 @@ const CONFLICT_RETRIES_MAX: u32 = 8;
 #[derive(Debug, Default)]
 pub struct Done {
     pub affected: u64,
-    /// The rows of `RETURNING`, projected.
+    /// The result rows of the `RETURNING` clause, with its output list already applied.
     pub returning: Vec<RecordBatch>,
     /// The memory charge for the rows of `RETURNING`.
     pub memory: Option<Charge>,

@@ -47,7 +47,7 @@ fn calling_returning(plan: &WritePlan) -> Option<&Arc<Returning>> {
         .filter(|returning| returning.calls.is_some())
 }
 
-/// Runs a statement that has a single write through all stages, once.
+/// Runs a statement that consists of a single write through all stages of the write pipeline. Does not retry.
 pub(super) async fn run(
     context: &StatementContext,
     command: &Command,
@@ -80,14 +80,15 @@ pub(super) async fn run(
 /// The place where the write stage computes new rows from existing ones: on the core, or in the control plane.
 #[derive(Clone, Copy)]
 pub(super) enum Form {
-    /// A write by key is computed on its core, from the newest version. Control does not learn the values.
+    /// The core that owns the row computes a write by key from the newest row version. The control plane never sees the
+    /// values.
     InPlace,
     /// The control plane computes the new rows, from the versions that the statement's snapshot shows.
     Tracked,
 }
 
-/// The queue of a statement's writes that still have to pass the later stages of the write pipeline (3 to 6): constraints,
-/// sync, audit and `AFTER` triggers.
+/// The queue of a statement's writes that are waiting for stages 3 to 6 of the write pipeline: constraints, sync, audit and
+/// `AFTER` triggers.
 #[derive(Default)]
 pub(super) struct Pipeline {
     queue: VecDeque<Written>,

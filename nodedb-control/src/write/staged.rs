@@ -27,10 +27,10 @@ use crate::transaction::{Command, Cursor, StatementContext};
 /// Runs of a statement without a pause between them.
 const QUICK_TRIES: u32 = 3;
 
-/// How often a statement with `ON CONFLICT` is retried after it has failed on a concurrently inserted unique key.
+/// The maximum number of retries of a statement with `ON CONFLICT` that fails on a concurrently inserted unique key.
 pub(crate) const CONFLICT_TRIES: u32 = 3;
 
-/// Whether a write has failed on a key whose row the transaction's snapshot does not show.
+/// Whether the error is a unique violation against a row that is not visible in the transaction's snapshot.
 pub(crate) fn is_unseen_duplicate(failure: &Failure) -> bool {
     failure.code() == SqlState::UniqueViolation && failure.retry()
 }
@@ -128,8 +128,8 @@ pub async fn autocommit(
     .await
 }
 
-/// Runs the write stage without tracking the changed values, for statements whose changes no later stage of the pipeline
-/// needs.
+/// Writes the rows of a plan without tracking their old and new values. Used when no later stage of the write pipeline
+/// needs those values.
 pub(super) async fn write_in_place(
     context: &StatementContext,
     command: &Command,

@@ -64,8 +64,8 @@ impl Drop for Firing {
     }
 }
 
-/// Whether the write applies rows that a subscription has pulled. Such rows have already passed the foreign key checks of
-/// the server.
+/// Whether the write applies rows that a sync subscription has pulled from its server. Such rows have already passed that
+/// server's foreign key checks.
 pub(super) fn is_pulled(context: &StatementContext, table: &Collection) -> bool {
     context.actor == ActorId::SYSTEM && table.properties.subscribed.is_some()
 }

@@ -34,7 +34,8 @@ pub(super) struct Written {
     pub watched: Arc<[usize]>,
     /// The old and new values of the changed rows. Empty if no column is tracked.
     pub changes: Vec<Change>,
-    /// If several writes were merged for their triggers, the index in `changes` at which each write after the first begins.
+    /// The boundaries between writes that were merged to fire their triggers together. Each entry is the index in `changes`
+    /// at which the next write begins.
     pub merged_at: Vec<usize>,
     /// Whether the entries of the unique indexes are already written.
     pub is_indexed: bool,
@@ -47,7 +48,8 @@ pub(super) struct Written {
 }
 
 impl Written {
-    /// The changes of each merged write. A later write may change a row of an earlier one again.
+    /// Iterates over the writes that were merged into this one, and yields the row changes of each. The same row may be
+    /// changed by more than one of them.
     pub fn steps(&self) -> impl Iterator<Item = &[Change]> {
         let starts = [0].into_iter().chain(self.merged_at.iter().copied());
         let ends = self.merged_at.iter().copied().chain([self.changes.len()]);
@@ -81,7 +83,7 @@ pub(super) fn formatted(value: &Value) -> String {
     text
 }
 
-/// Writes the rows of a plan, and returns their changes in its tracked columns.
+/// Writes the rows of a plan. Returns the result, and the old and new values of the columns that the plan tracks.
 pub(super) async fn write(
     context: &StatementContext,
     command: &Command,
@@ -156,8 +158,8 @@ pub(super) async fn write(
     Ok((done, changes))
 }
 
-/// Locks rows in the versions that were read, such as those that an upsert has left unchanged. If one has a newer version,
-/// the statement runs again.
+/// Locks rows that the statement has read, such as those that an upsert has left unchanged. If a row has changed since it
+/// was read, fails with an error that makes the statement run again.
 pub(super) async fn lock_read(
     context: &StatementContext,
     command: &Command,
@@ -181,7 +183,7 @@ pub(super) async fn lock_read(
     }
 }
 
-/// Reads the existing rows for a list of writes by key, and computes from them the rows to stage.
+/// Computes the rows to stage for a list of writes by key. It first reads the existing rows with those keys.
 pub(super) async fn decided(
     context: &StatementContext,
     target: &Target,

@@ -190,7 +190,8 @@ async fn update(
     write_entries(context, command, (table, &entries), [old, new]).await
 }
 
-/// Ends a relaxed replay of a replica's changes, and inserts the unique index entries that it has postponed.
+/// Inserts the unique index entries that were postponed while a replica's changes were applied. This ends the relaxed
+/// replay.
 pub(crate) async fn write_postponed(context: &StatementContext, command: &Command) -> Result<()> {
     let catalog = command.transaction.catalog();
     for ((table, id), new) in command.transaction.deferred.replay.finish() {

@@ -21,7 +21,7 @@ use crate::transaction::{Command, StatementContext};
 
 /// Plans the parts of a statement whose `WITH` clause writes or whose subqueries lock rows.
 pub trait Parts {
-    /// The number of parts that run before the last part of the statement.
+    /// Returns the number of parts of the statement, not counting the last one.
     fn before(&self) -> usize;
 
     /// The collections that the parts of the statement write.

@@ -116,7 +116,7 @@ impl Sum {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Run {
     pub number: u32,
-    /// The commit timestamp up to which the run contains all commits.
+    /// The commit timestamp up to which this stretch of WAL contains all commits.
     pub until: CommitTs,
 }
 
@@ -124,15 +124,15 @@ pub struct Run {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Base {
     pub number: u32,
-    /// The number of the WAL run that continues from this base.
+    /// The number of the WAL run (a stretch of WAL without gaps) that continues from this base backup.
     pub run: u32,
     /// The earliest point in time that can be restored from this base.
     pub since: CommitTs,
-    /// The bytes of WAL that the run already had when this base was taken.
+    /// The size in bytes that this base backup's WAL run had reached when the base was taken.
     pub log_bytes: u64,
 }
 
-/// The list of a backup's contents: its WAL runs, its bases and its files.
+/// The list of a backup's contents: its gapless runs of WAL, its base backups and its files.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Contents {
     pub database: u64,
@@ -180,7 +180,7 @@ impl Contents {
         Some((since, until))
     }
 
-    /// For each WAL run of the backup, the earliest and the latest point in time that can be restored.
+    /// Returns the earliest and the latest restorable point in time for each gapless run of WAL in the backup.
     pub fn ranges(&self) -> Vec<(CommitTs, CommitTs)> {
         let range = |run: &Run| {
             let bases = self.bases.iter().filter(|base| base.run == run.number);

@@ -25,10 +25,11 @@ use crate::wal::{
 /// The state of copying the WAL into one gapless run of a backup.
 pub struct LogCopy {
     pub run: u32,
-    /// The position up to which each WAL chain was copied. Chains of later server starts are not listed, and must still be
-    /// copied whole.
+    /// The position up to which each WAL chain (one core's log of one server start) has been copied. Chains of later server
+    /// starts are not listed, and must still be copied in full.
     pub ends: BTreeMap<ChainId, Position>,
-    /// For each shard, the LSN of the last record that is known to be in the run or in its first base.
+    /// For each shard, the LSN of the last record known to be backed up, either in the current WAL run or in that run's
+    /// first base backup.
     pub lsns: BTreeMap<ShardId, Lsn>,
     /// The files that this copy has written, with their lengths and checksums.
     pub files: Vec<(Name, Sum)>,
@@ -68,8 +69,8 @@ impl LogCopy {
         })
     }
 
-    /// Begins a new WAL run at the checkpoints `roots`. Each core's chain is copied from the first segment that recovery
-    /// would read.
+    /// Begins copying a new gapless run of WAL, starting at the checkpoints `roots`. Each core's WAL is copied from the
+    /// first segment that recovery would read.
     pub fn from_base(run: u32, roots: &[Root]) -> LogCopy {
         let mut ends = BTreeMap::new();
         for root in roots {
@@ -86,9 +87,10 @@ impl LogCopy {
         }
     }
 
-    /// Begins a run by copying the WAL that the node retains from before the run's checkpoints. A restored node needs it
-    /// for readers of change streams, and for consumers whose stored positions lag. Recovery does not need it, so it may
-    /// have gaps.
+    /// Copies the WAL that the node still retains from before the base checkpoints, as the first step of a new WAL run.
+    ///
+    /// A restored node needs this older WAL for change stream readers and for lagging consumers. Recovery does not need it,
+    /// so it may have gaps.
     pub async fn copy_retained(&mut self, source: &Source, target: &Target<'_>) -> Result<()> {
         assert!(self.files.is_empty(), "nothing was copied before");
         let (io, wal) = (target.io, source.data_dir.join("wal"));
@@ -120,8 +122,8 @@ impl LogCopy {
         Ok(())
     }
 
-    /// Copies the WAL that has become durable since the last copy. Returns false if part of it has already been removed, or
-    /// if the run does not reach the checkpoints `roots`.
+    /// Copies the WAL that has become durable since the last copy. Returns false if part of that WAL has already been
+    /// removed, or if the copied WAL does not reach the checkpoints `roots`.
     pub async fn extend(
         &mut self,
         source: &Source,

@@ -36,8 +36,8 @@ pub struct Source {
     /// The number of the current server start.
     pub epoch: u32,
     pub shards: u16,
-    /// The minimum size of WAL, in bytes, that causes a new base backup. The shards' files are copied again when the WAL
-    /// since the last base exceeds both this and their size, because a restore must replay it.
+    /// The WAL size in bytes above which a new base backup may be taken. A new base is taken once the WAL since the last
+    /// base exceeds both this value and the size of the shard files. This bounds the WAL that a restore must replay.
     pub log_bytes_min: u64,
     /// For each core, the position up to which its WAL is durable.
     pub log_ends: Vec<Arc<AtomicU64>>,
@@ -151,13 +151,13 @@ impl BackupWriter {
         }
     }
 
-    /// Whether the cores have to make checkpoints first.
+    /// Whether this backup takes a new base, so that the cores must write checkpoints first.
     pub fn needs_checkpoint(&self) -> bool {
         self.has_base
     }
 
-    /// Call it after [`BackupWriter::copy`]. If this backup could not continue the WAL of the previous one, returns the two
-    /// commit timestamps between which no restore is possible.
+    /// Returns the range of commit timestamps that cannot be restored because this backup could not continue the previous
+    /// backup's WAL. Returns `None` if there is no such gap. Call it after [`BackupWriter::copy`].
     pub fn gap(&self) -> Option<(CommitTs, CommitTs)> {
         let [.., before, base] = &self.contents.bases[..] else {
             return None;
@@ -469,7 +469,7 @@ async fn open_target(io: &Rc<IoHandle>, target: &Path, database: u64) -> Result<
     Ok(contents)
 }
 
-/// Writes a checkpoint root into its block at the start of a shard's file, and zeroes the block of the other root.
+/// Writes a checkpoint root into one of the two root blocks at the start of a shard's file, and zeroes the other block.
 pub fn put_root(bytes: &mut [u8], root: &Root) -> Result<()> {
     let blocks = bytes.get_mut(..2 * BLOCK_BYTES);
     let blocks = blocks.ok_or_else(|| Failure::internal("a shard's file without its roots"))?;

@@ -250,7 +250,7 @@ impl<'a> Backup<'a> {
     }
 }
 
-/// Returns the largest WAL retention of any change stream, in bytes, as recorded in a shard's checkpoint.
+/// Returns the largest WAL retention setting, in bytes, among the change streams recorded in a shard's checkpoint.
 pub(super) async fn stream_retention(io: &Rc<IoHandle>, path: &Path, root: &Root) -> Result<u64> {
     let file = OpenFile::open(io, path, root.shard).await?;
     let mut bytes = Vec::new();

@@ -66,7 +66,7 @@ pub struct Checkpoint {
     decisions: RefCell<VecDeque<(TxnId, Position)>>,
     /// Folder of the shards' files.
     pub store_dir: RefCell<PathBuf>,
-    /// The WAL directory, and the chains of earlier server starts that still exist in it.
+    /// The WAL directory, and the WAL chains from earlier server starts that still exist in that directory.
     pub older: RefCell<(PathBuf, Vec<Chain>)>,
     /// Every shard here has a checkpoint of this start.
     is_checkpointed: Cell<bool>,
@@ -92,7 +92,7 @@ impl Checkpoint {
         self.applied_at.set(at);
     }
 
-    /// Adds the cost of applying a record, in pace units, to the estimate of the replay after a crash.
+    /// Adds the cost of applying one WAL record, in pace units, to the estimated work of crash recovery.
     pub fn note_units(&self, units: u32) {
         let so_far = self.replay_units.get();
         self.replay_units.set(so_far + u64::from(units));
@@ -338,8 +338,8 @@ impl State {
         }
     }
 
-    /// Takes the snapshot that a checkpoint has asked for. The apply task calls this between
-    /// commits.
+    /// Takes a snapshot of a shard if the checkpoint task has requested one. The task that applies commits calls this
+    /// between two commits.
     pub fn snapshot_if_asked(&self) {
         let Some(shard) = self.checkpoint.to_snapshot.take() else {
             return;

@@ -49,8 +49,8 @@ const EVENT_UNITS: u32 = 2;
 
 /// The maximum total size of the records in one WAL frame, in bytes.
 pub const FRAME_RECORDS_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
-/// The maximum total size of the records in one append, in bytes. It leaves room for the record without a payload that a
-/// follower puts before them.
+/// The maximum total size in bytes of the records in one WAL append. It is one record header less than a frame holds,
+/// because a follower puts an empty record first.
 pub const RECORDS_BYTES_MAX: usize = FRAME_RECORDS_BYTES_MAX - RECORD_HEADER_BYTES;
 
 /// A handle that signals when records appended to the WAL have been applied, or have failed.
@@ -126,7 +126,8 @@ pub struct Part {
     pub table: Rc<Table>,
     pub schema: SchemaVersion,
     pub effects: Vec<RowEffect>,
-    /// The new rows of a bulk load. Only the chunks of a load have such rows, and they have no other effects.
+    /// The new rows of a bulk load. Only a part that belongs to a chunk of a load has such rows, and then it has no other
+    /// effects.
     pub loaded: Vec<Inserts>,
     /// Whether one of the rows or before images is a stub, with values stored out of line.
     pub has_large: bool,
@@ -153,9 +154,9 @@ pub enum WorkKind {
         /// The transaction whose two-phase commit decision is logged in the same frame, if any.
         decides: Option<TxnId>,
     },
-    /// The records log the two-phase commit decision for these transactions, which is the same for all of them.
+    /// The appended records log one two-phase commit decision that applies to all of these transactions.
     Decision(Vec<TxnId>),
-    /// The records are the Prepare records with a transaction's rows.
+    /// The appended records are the Prepare records of this transaction, which hold its rows.
     Prepared(Rc<Transaction>),
     Finished(Rc<Transaction>, Outcome),
     Schema(Vec<ShardId>, SchemaRecord),
@@ -167,7 +168,8 @@ pub enum WorkKind {
 pub struct Work {
     pub(super) what: WorkKind,
     pub(super) ticket: Rc<Ticket>,
-    /// The encoded records, kept only on a cluster node. They wait for the Raft log and are never discarded.
+    /// The encoded records, which are kept only on a cluster node. There they wait for the Raft log to commit them, and are
+    /// never discarded.
     pub(super) records: Bytes,
     /// Whether a task is waiting for these records to be flushed.
     pub(super) is_urgent: bool,
@@ -465,7 +467,8 @@ impl State {
         }
     }
 
-    /// Removes the write intents of a finished owner from the tables, over several turns.
+    /// Removes the write intents of a finished statement or transaction (`owner`) from the tables. The work is spread over
+    /// several turns.
     pub async fn release_intents(&self, owner: &Rc<IntentOwner>, parts: &[Part]) {
         for part in parts {
             part.table.intents.borrow_mut().leave(owner);
@@ -566,7 +569,8 @@ impl State {
         }
     }
 
-    /// Applies the rows of one commit, emits their write events, and finishes the owner of their write intents.
+    /// Applies the rows of one commit and emits their write events. Then finishes `owner`, the statement or transaction
+    /// that holds their write intents.
     pub async fn apply_rows(
         &self,
         owner: &Rc<IntentOwner>,

@@ -25,7 +25,8 @@ pub struct Faults {
     pub acknowledge_early: bool,
     /// WAL replay skips the outcome records of transactions.
     pub forget_outcomes: bool,
-    /// A follower lets the Raft log release a decision before the outcome is in its WAL.
+    /// A follower lets the Raft log discard a two-phase commit decision before the transaction's outcome is in the
+    /// follower's WAL.
     pub release_decisions_early: bool,
     /// Applying an update to a user table fails.
     pub fail_updates: bool,
@@ -52,7 +53,7 @@ pub struct CoreConfig {
     pub cores: u16,
     /// The number of shards in the data directory.
     pub shards: u16,
-    /// The space of row ids that each collection has in this data directory.
+    /// How each collection's row ids are divided among the shards of this data directory.
     pub space: IdSpace,
     /// The data directory; the log is in its folder `wal`.
     pub data_dir: PathBuf,
@@ -60,22 +61,22 @@ pub struct CoreConfig {
     pub database: u64,
     /// The number of the current server start, which is higher than that of every earlier start (`wal::next_epoch`).
     pub epoch: u32,
-    /// The maximum bytes of row versions that are kept for old snapshots.
+    /// The maximum size in bytes of the row versions that are kept for old snapshots.
     pub history_bytes_max: usize,
-    /// The shards are checkpointed after this many pace units were spent on applying commits. It bounds the replay work of
-    /// recovery.
+    /// The amount of work spent applying commits, in pace units, that triggers a checkpoint of the shards. It bounds the
+    /// replay work of recovery.
     pub checkpoint_units: u64,
     /// The shards are checkpointed after this many bytes of WAL.
     pub checkpoint_log_bytes: u64,
-    /// The maximum bytes of WAL that are retained for the next backup. See `core::retention`.
+    /// The maximum size in bytes of the WAL that is retained for the next backup. See `core::retention`.
     pub backup_log_bytes: u64,
-    /// Size limit of the buffer pool. Dirty pages may exceed it: `store::buffer_pool`.
+    /// The size limit of the buffer pool in bytes. Dirty pages may push the pool above it; see `store::buffer_pool`.
     pub buffer_pool_bytes_max: usize,
-    /// The limit for memory that cannot be evicted, in bytes: indexes, sets of rows and row locations. See `core::memory`.
+    /// The limit in bytes for memory that cannot be evicted: indexes, sets of rows and row locations. See `core::memory`.
     pub fixed_bytes_max: usize,
     /// The combined limit for the buffer pool and the memory that cannot be evicted, in bytes.
     pub data_bytes_max: usize,
-    /// The minimum size of a chunk of a bulk load, whose rows are logged together, in bytes.
+    /// The minimum size in bytes of one chunk of a bulk load. The rows of a chunk are written to the WAL together.
     pub load_chunk_bytes_min: usize,
     /// The interval between checks for rows to convert to columnar storage, in nanoseconds. See `core::columnar`.
     pub columnar_interval_ns: u64,
@@ -83,7 +84,8 @@ pub struct CoreConfig {
     pub page_faults: bool,
     /// Test: the log's segments are as small as possible.
     pub small_segments: bool,
-    /// Threads for expressions that are too long for a turn. Without them the core computes everything.
+    /// The threads that evaluate expressions too expensive for one turn of the core. If `None`, the core evaluates
+    /// everything itself.
     pub offload: Option<Arc<Offload>>,
     /// For tests: the faults that are injected into the core.
     pub faults: Faults,

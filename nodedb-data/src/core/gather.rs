@@ -32,7 +32,7 @@ const FEW: usize = 16;
 /// Up to so many tables are looked through one by one.
 const TABLES_IN_A_ROW: usize = 8;
 
-/// A row that was checked and has a write intent.
+/// A row change that has passed its checks and is locked by a write intent.
 pub trait CheckedRow {
     fn table(&self) -> &Rc<Table>;
     fn schema(&self) -> SchemaVersion;
@@ -129,7 +129,7 @@ impl State {
         parts.into_iter().flatten().collect()
     }
 
-    /// Appends the effects to a payload.
+    /// Encodes row changes (`effects`) and appends them to the payload of a WAL record.
     pub async fn encode(&self, effects: &[RowEffect], payload: &mut Vec<u8>) {
         effect::encode_count(effects.len(), payload);
         let mut looked = payload.len();

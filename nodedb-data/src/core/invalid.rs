@@ -23,8 +23,8 @@ impl State {
         }
     }
 
-    /// Finishes building a public index, during recovery or on a follower. If that is impossible, marks the index invalid.
-    /// Fails only with 58030, an I/O error that says nothing about the index.
+    /// Finishes building an index that plans may already use, during recovery or on a follower. If the build fails, marks
+    /// the index invalid. Only an I/O error (58030) is returned, because it does not mean that the index is faulty.
     pub async fn build_or_invalidate(&self, id: IndexId) -> Result<()> {
         // The index exists nowhere if its table was dropped meanwhile.
         for (table, part) in &self.index_parts(id).unwrap_or_default() {
@@ -41,8 +41,8 @@ impl State {
         Ok(())
     }
 
-    /// Discards the indexes of a table that have pinned a damaged page. Returns false if there are none. During recovery
-    /// they are rebuilt. After recovery they become invalid instead, because readers may be using them.
+    /// Discards each index of a table that has hit a damaged page. Returns false if there is no such index. During recovery
+    /// the discarded indexes are rebuilt. After recovery they become invalid instead, because readers may be using them.
     pub async fn give_up_damaged_indexes(&self, table: &Table) -> Result<bool> {
         let mut any = false;
         for index in table.indexes() {

@@ -64,8 +64,8 @@ impl State {
         }
     }
 
-    /// Stores the longest values of a large row out of line for a transaction, and returns the row's stub. Fails with 54000
-    /// if the row or an index cannot take the values, and with 53100 on a full disk.
+    /// Stores the longest values of a large row out of line, on behalf of a transaction. Returns the stub, which is the row
+    /// without those values. Fails with 54000 if the row or an index cannot take the values, and with 53100 on a full disk.
     pub(super) async fn store_large(
         &self,
         task: Task<'_>,
@@ -134,7 +134,7 @@ impl State {
         Box::pin(self.write_out()).await
     }
 
-    /// If a row is too large, stores its longest values out of line and replaces the row by its stub.
+    /// If a row is too large, moves its longest values out of line and leaves only the rest (the stub) in `row`.
     pub(super) async fn shrink(
         &self,
         task: Task<'_>,
@@ -153,8 +153,8 @@ impl State {
         Ok(())
     }
 
-    /// Replaces the large rows of a bulk load by their stubs. Returns the rows and the number of bytes that were moved out
-    /// of line.
+    /// Moves the longest values of a bulk load's large rows out of line. Returns the shortened rows and the number of bytes
+    /// moved.
     pub(super) async fn shrink_all(
         &self,
         task: Task<'_>,
@@ -185,8 +185,10 @@ impl State {
         result.map(|()| (shrunk, moved))
     }
 
-    /// Computes a pending update of a large row on another thread, with its out-of-line values loaded. In the first attempt
-    /// the current row is not locked; if its values are freed meanwhile, the update stays unresolved.
+    /// Loads a large row's out-of-line values and computes the row's pending update on another thread.
+    ///
+    /// In the first attempt the row is not locked, so its values may be freed meanwhile. The update is then left
+    /// unresolved.
     pub(super) async fn resolve(
         &self,
         task: Task<'_>,
@@ -227,7 +229,7 @@ impl State {
         Ok(())
     }
 
-    /// The core's background task that frees the unused pieces of out-of-line values in one shard.
+    /// The core's background task that frees the storage of out-of-line values that are no longer used in one shard.
     pub async fn free_pieces_loop(self: Rc<State>, shard: ShardId) {
         let log = self.shards[&shard].log.clone();
         let unused = log.borrow().unused();

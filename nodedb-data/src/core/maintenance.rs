@@ -55,8 +55,8 @@ pub struct Maintenance {
     trimmed_to: Cell<CommitTs>,
     /// Tables that were looked at in turn without finding anything, and the snapshot below which.
     fruitless: Cell<(CommitTs, usize)>,
-    /// Whether an index has caught up with its rows in the background since the core started. That work is not in the WAL,
-    /// so the core saves it in a checkpoint when it stops.
+    /// Whether an index has processed a backlog of rows in the background since the core started. That work is not in the
+    /// WAL, so the core writes a checkpoint when it stops.
     pub has_caught_up: Cell<bool>,
     /// Signals that old row versions were freed, so segments of the row logs may have become sparse.
     pub released: Signal,
@@ -172,8 +172,8 @@ impl State {
         !aged.is_empty()
     }
 
-    /// Immediately frees some row versions of a table that no snapshot reads, because a new row has found no free id.
-    /// Returns false if there are none.
+    /// Frees some of a table's row versions that no snapshot reads, without waiting for background maintenance. Called when
+    /// no row id is free for a new row. Returns false if nothing could be freed.
     pub async fn release_some(&self, table: &Table) -> bool {
         let trimmed = table.trim(self.snapshots.oldest(), None, TRIM_PER_TURN);
         self.spend(TRIM_UNITS * trimmed.versions as u32).await;

@@ -38,7 +38,7 @@ pub struct FixedMemory {
 }
 
 impl State {
-    /// Measures the memory of a table that cannot be evicted, and adjusts the size of the buffer pool.
+    /// Measures how much non-evictable memory a table uses, and adjusts the size of the buffer pool.
     pub fn measure(&self, table: &Table) {
         let bytes = match table.is_dropped() {
             true => 0,
@@ -92,7 +92,8 @@ impl State {
         has_space
     }
 
-    /// Records that all writable pages have just been written, so the pages that are still dirty count as unwritable.
+    /// Records that all dirty pages that could be written have just been written. Any pages that are still dirty now count
+    /// as unwritable.
     pub fn note_written(&self) {
         self.fixed_memory.unwritable.set(self.buffer_pool.dirty());
     }
@@ -134,8 +135,9 @@ impl State {
         self.check_growth(&more)
     }
 
-    /// Fails with 53200 if there is no memory for the index entries of these rows. It counts any number of rows, over
-    /// several turns. `more` holds the growth that was counted earlier and is not applied yet.
+    /// Fails with 53200 if there is no memory for the index entries of these rows. It handles any number of rows, over
+    /// several turns. `more` accumulates the expected memory growth, including that of earlier rows that are not applied
+    /// yet.
     pub async fn check_memory_in_turns(&self, parts: &[Part], more: &mut Growth) -> Result<()> {
         for part in parts {
             for effects in part.effects.chunks(EFFECTS_PER_STEP) {
@@ -181,7 +183,7 @@ impl State {
 /// Rows that are looked at without a pause.
 const EFFECTS_PER_STEP: usize = 64;
 
-/// The growth that writes cause in the memory of indexes and row sets.
+/// The additional memory that pending writes will need in indexes and row sets.
 #[derive(Clone, Copy, Default)]
 pub struct Growth {
     has_rows: bool,

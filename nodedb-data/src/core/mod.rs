@@ -271,7 +271,7 @@ impl Core {
         }
     }
 
-    /// Asks for checkpoints of all shards here. [`Core::checkpoints`] counts them when they end.
+    /// Requests a checkpoint of every shard of this core. [`Core::checkpoints`] counts each one when it completes.
     pub fn checkpoint(&self) {
         self.state.want_checkpoint();
     }

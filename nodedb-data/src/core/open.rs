@@ -42,8 +42,7 @@ const LOOK_UNITS: u32 = 10;
 /// The memory overhead of each row that an open transaction holds, besides its key and contents, in bytes.
 pub const ROW_BYTES: usize = 256;
 
-/// Marks a request that writes for a transaction. The transaction cannot end before this is
-/// dropped.
+/// A guard that marks a request as writing for a transaction. The transaction cannot end until the guard is dropped.
 pub struct BusyGuard(Rc<Transaction>);
 
 impl BusyGuard {
@@ -62,7 +61,7 @@ impl Drop for BusyGuard {
     }
 }
 
-/// A statement of an open transaction that locks rows here.
+/// Locks and writes rows on this core for one statement of an open transaction.
 pub struct Writer<'a> {
     state: &'a State,
     busy: BusyGuard,
@@ -257,8 +256,10 @@ impl State {
         reply.send(Frame::Locked(outcomes)).await
     }
 
-    /// Handles `Op::Undo`: rolls back statements of an open transaction. It registers the transaction if it is unknown
-    /// here: its first request may have been cancelled before it began, and the commit still asks this core for a vote.
+    /// Handles `Op::Undo`: rolls back statements of an open transaction.
+    ///
+    /// If this core does not know the transaction, it registers it, because the commit will still ask this core for a vote.
+    /// That happens when the transaction's first request was cancelled before it began.
     pub async fn undo(&self, statement: &Statement, undo: Undo) {
         let transaction = self.know(undo.txn, statement);
         self.until_idle(&transaction).await;
@@ -338,7 +339,7 @@ impl Writer<'_> {
         self.state.task(self.statement, self.reply)
     }
 
-    /// The statement's number.
+    /// Returns the number of the statement within its transaction.
     pub fn command(&self) -> CommandNumber {
         self.transaction_ref.command
     }

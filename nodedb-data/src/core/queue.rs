@@ -14,14 +14,14 @@ pub struct Queue {
     moved: Signal,
 }
 
-/// A task's place in the queue. The next task goes on when it is dropped.
+/// A guard for a task's place in the queue. Dropping the guard lets the next task continue.
 pub struct QueueGuard<'a> {
     queue: &'a Queue,
     number: u64,
 }
 
 impl Queue {
-    /// Waits until all earlier tasks have left.
+    /// Joins the queue, and waits until all tasks that joined earlier have left it.
     pub async fn enter(&self) -> QueueGuard<'_> {
         let number = self.next.replace(self.next.get() + 1);
         let place = QueueGuard {

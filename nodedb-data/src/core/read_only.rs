@@ -36,7 +36,7 @@ impl ReadOnlyFlag {
     }
 }
 
-/// The error for a writer whose rows were being written when the disk failed, so that they may or may not be durable.
+/// Creates the error for a write that was in progress when the disk failed. The write may or may not be durable.
 pub fn outcome_unknown(why: &Failure) -> Failure {
     Failure::new(
         SqlState::IoError,

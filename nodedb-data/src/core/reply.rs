@@ -20,7 +20,7 @@ use crate::set::Sink;
 /// Entries looked at per turn.
 const LOOKS_PER_TURN: usize = 64;
 
-/// The doorbells of a core, by worker.
+/// The doorbells with which a core tells control workers that replies are ready, indexed by worker.
 pub type Doorbells = Rc<RefCell<Vec<Doorbell>>>;
 
 /// One stream's writer and its way to the reader's doorbell.
@@ -142,7 +142,7 @@ impl Waiters {
     }
 }
 
-/// A request's reply. It ends with [`Reply::finish`].
+/// The core's end of the reply stream for one request. It must be ended with [`Reply::finish`].
 pub struct Reply {
     stream: Rc<Stream>,
     waiters: Rc<Waiters>,
@@ -203,7 +203,7 @@ impl Reply {
         .await
     }
 
-    /// Sends the last frame.
+    /// Ends the reply stream by sending its last frame, which carries the request's result.
     pub async fn finish(mut self, result: Result<Option<Box<ScanReport>>>) {
         let last = match result {
             Ok(report) => Frame::End(report),

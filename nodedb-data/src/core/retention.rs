@@ -78,8 +78,8 @@ impl Retention {
 }
 
 impl State {
-    /// The bytes of WAL to retain for change streams: the largest retention of any stream on this core's tables, or 0
-    /// without streams. Lagging consumers add to it, up to a limit.
+    /// Returns how many bytes of WAL to retain for change streams. This is the largest retention of any stream on this
+    /// core's tables, or 0 without streams. Lagging consumers increase the amount, up to a limit.
     pub fn kept_for_streams(&self) -> u64 {
         let tables = self.shards.values().flat_map(|shard| shard.tables());
         let kept = tables.filter_map(|table| table.emit.get());
@@ -100,9 +100,11 @@ impl State {
         )
     }
 
-    /// The position in this core's current WAL chain from which change streams need the log. They do not need segments that
-    /// end before it. Each core considers only the streams of its own tables, which is enough because every collection has
-    /// tables on every core.
+    /// Returns the earliest position in this core's current WAL chain that change streams still need. Segments that end
+    /// before this position are not needed.
+    ///
+    /// Only the streams of this core's own tables are considered. That is enough, because every collection has tables on
+    /// every core.
     pub fn streams_need_from(&self) -> Position {
         let first = self.retention.first_needed(self.kept_for_streams());
         Position::new(first, 0)
@@ -123,15 +125,15 @@ impl State {
             .min(self.wal().free_bytes() / 4)
     }
 
-    /// The position in this core's current WAL chain from which change streams or backups need the log.
+    /// Returns the earliest position in this core's current WAL chain that change streams or backups still need.
     pub fn log_kept_from(&self) -> Position {
         let streams = self.streams_need_from();
         self.backup_needs_from()
             .map_or(streams, |from| streams.min(from))
     }
 
-    /// For each WAL chain of an earlier server start, returns the position from which change streams or backups need it.
-    /// `chains` lists the existing chains of all cores, with the size of each segment in bytes.
+    /// Returns the earliest position that change streams or backups still need in each WAL chain of an earlier server
+    /// start. `chains` lists the existing chains of all cores, with the size of each segment in bytes.
     pub fn older_log_kept_from(&self, chains: &[(Chain, Vec<u64>)]) -> Vec<Position> {
         let streams = self.newest_of_older(chains, self.kept_for_streams());
         let backups = self.newest_of_older(chains, self.kept_for_backups());

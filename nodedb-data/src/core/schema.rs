@@ -168,8 +168,10 @@ impl State {
         opened.borrow().check_valid()
     }
 
-    /// Logs a step of a schema change for every shard of this core, and applies it. A step that is too large for one WAL
-    /// frame uses several. A crash may then leave it on only some shards, and the control plane completes or undoes it.
+    /// Logs one step of a schema change for every shard of this core, and applies it.
+    ///
+    /// If the records do not fit into one WAL frame, they use several, so a crash may leave the step on only some shards.
+    /// The control plane then completes or undoes the step.
     pub async fn log_schema(&self, record: SchemaRecord) -> Result<()> {
         let mut payload = Vec::new();
         encode_step(&record, &mut payload)?;
@@ -380,8 +382,8 @@ impl State {
         Ok(true)
     }
 
-    /// Returns the indexes that this core has, for `Op::Report`. An index counts as public only if it is public on every
-    /// shard of the core.
+    /// Returns the indexes that this core has, for `Op::Report`. An index is reported as public (complete and usable by
+    /// plans) only if it is public on every shard of the core.
     pub fn known_indexes(&self) -> Vec<Arc<Index>> {
         let mut known: Vec<Arc<Index>> = Vec::new();
         for table in self.shards.values().flat_map(|s| s.tables()) {

@@ -34,8 +34,8 @@ const FOLDER: &str = "set-aside";
 const HEADER: &[u8] = b"NDBASIDE\x01\0\0\0";
 
 impl State {
-    /// Sets a table aside because a committed record cannot be applied to it. Fails with `failure` if the table is a system
-    /// table or the failure is not specific to it; the core must then stop.
+    /// Takes a table out of service (sets it aside) because a committed record cannot be applied to it. Returns `failure`
+    /// as an error if the table is a system table or the failure is not specific to the table. The core must then stop.
     pub fn set_table_aside(&self, table: &Table, failure: Failure) -> Result<()> {
         if table.id.is_system() || !is_of_table(&failure) {
             return Err(failure);
@@ -48,7 +48,8 @@ impl State {
         Ok(())
     }
 
-    /// Sets aside a collection's table in one shard after a failure, unless the table has been dropped.
+    /// Takes a collection's table in one shard out of service (sets it aside) after a failure. Does nothing if the table
+    /// has been dropped.
     pub fn set_collection_aside(
         &self,
         shard: ShardId,
@@ -61,7 +62,8 @@ impl State {
         }
     }
 
-    /// Sets aside the table of a schema step that cannot be read or applied. A new table gets a placeholder.
+    /// Takes a table out of service (sets it aside) because a logged schema change for it cannot be read or applied. If the
+    /// table does not exist yet, a placeholder is created and set aside.
     pub fn set_step_aside(&self, shard: ShardId, step: &[u8], failure: Failure) -> Result<()> {
         if let Some(collection) = placeholder(step) {
             let id = collection.id;
@@ -76,7 +78,8 @@ impl State {
         }
     }
 
-    /// Reports a table that has just been set aside, or was loaded in that state, to the other cores and to the server log.
+    /// Tells the other cores and the server log that a table is out of service (set aside). Called when a table is set
+    /// aside, or is loaded in that state.
     pub fn announce_set_aside(&self, table: &Table) {
         let Some(mark) = table.set_aside_mark() else {
             return;
@@ -91,7 +94,7 @@ impl State {
         self.want_checkpoint();
     }
 
-    /// Fails with XX001 if any shard of the node has set the collection aside.
+    /// Fails with XX001 if any shard of the node has taken the collection out of service (set it aside) after a failure.
     pub fn check_not_set_aside(&self, id: CollectionId) -> Result<()> {
         if !self.set_aside.contains(id) {
             return Ok(());
@@ -101,7 +104,7 @@ impl State {
         marked.map_or(Ok(()), |table| Err(table.set_aside_failure()))
     }
 
-    /// Fails with XX001 if a table was set aside since these rows were written to it.
+    /// Fails with XX001 if a table has been taken out of service (set aside) since the rows in `parts` were written to it.
     pub fn check_parts_usable(&self, parts: &[Part]) -> Result<()> {
         parts.iter().try_for_each(|part| {
             self.check_not_set_aside(part.table.id)?;
@@ -109,7 +112,7 @@ impl State {
         })
     }
 
-    /// Fails with XX001 while a shard of this core has a table set aside, because a backup would lack its rows.
+    /// Fails with XX001 if any table on this core is out of service (set aside), because a backup would lack its rows.
     pub fn check_whole_for_backup(&self) -> Result<()> {
         let mut tables = self.shards.values().flat_map(Shard::tables);
         let checked = tables.try_for_each(|table| table.check_usable());
@@ -132,8 +135,8 @@ impl State {
         }
     }
 
-    /// Copies the WAL records of the tables that are set aside and have skipped records, to preserve them. A checkpoint
-    /// calls this after it has taken its snapshot.
+    /// Saves the WAL records of out-of-service (set aside) tables to separate files, so that records which were skipped are
+    /// not lost. A checkpoint calls this after it has taken its snapshot.
     pub async fn copy_out_skipped(&self, shard: &Shard) -> Result<()> {
         for table in shard.tables().iter().filter(|table| table.take_copy_due()) {
             if let Err(failure) = self.copy_out(shard, table.id).await {

@@ -64,13 +64,14 @@ pub struct State {
     pub retention: Retention,
     pub upcalls: RefCell<rtrb::Producer<Upcall>>,
     pub upcall_wake: Arc<Wake>,
-    /// The upcalls to the control plane that wait for room in the ring.
+    /// The messages to the control plane (upcalls) that are waiting for room in the ring.
     pub upcalls_waiting: RefCell<VecDeque<Upcall>>,
     pub shards: BTreeMap<ShardId, Shard>,
     pub catalog: RefCell<BTreeMap<CollectionId, Arc<Collection>>>,
-    /// The tables that any core of the node has set aside.
+    /// The tables that any core of the node has taken out of service after a failure.
     pub set_aside: Arc<SetAsideList>,
-    /// The timestamp at which the last index was added. A row that was checked before then may not be valid for that index.
+    /// The timestamp at which an index was most recently added. A row that was validated before this time may be rejected
+    /// by that index.
     pub index_added_ts: Cell<CommitTs>,
     /// The core's write-ahead log. It is set at the end of recovery.
     pub wal: OnceCell<Rc<Wal<Work>>>,
@@ -79,8 +80,8 @@ pub struct State {
     pub to_apply_signal: Signal,
     /// Signals that work was applied or discarded, a write intent was released, or a transaction was decided.
     pub changed: Signal,
-    /// The owners of write intents whose rows are logged, prepared or decided, but not yet emitted as events. They hold
-    /// back the watermark `low`.
+    /// The statements and transactions whose rows are logged, prepared or decided, but not yet emitted as events. They keep
+    /// the event watermark `low` from advancing.
     pub active: RefCell<Vec<Rc<IntentOwner>>>,
     /// The transactions in two-phase commit that have not voted yet, or whose outcome is not yet logged on this core.
     pub transactions: RefCell<BTreeMap<TxnId, Rc<Transaction>>>,
@@ -94,7 +95,8 @@ pub struct State {
     pub fixed_memory: FixedMemory,
     /// The number of committed bulk loads that are being applied.
     pub loads_applied: Cell<u32>,
-    /// The number of running checks that have paused the applying of commits, so that rows and indexes do not change.
+    /// The number of running `CHECK COLLECTION` requests that have paused the applying of commits, so that rows and indexes
+    /// do not change.
     pub apply_held: Cell<u32>,
     pub apply_released: Signal,
     pub cpu_clock: Box<dyn Fn() -> u64>,
@@ -121,7 +123,8 @@ impl State {
         })
     }
 
-    /// The table for a request. Fails with XX001 if it is set aside.
+    /// Returns a collection's table in one shard. Fails with XX001 if the table was taken out of service (set aside) after
+    /// a failure.
     pub fn table(&self, shard: ShardId, collection: CollectionId) -> Result<Rc<Table>> {
         let table = self.shard(shard)?.table(collection);
         let table = table.ok_or_else(|| stale_schema(collection))?;
@@ -158,14 +161,15 @@ impl State {
         Ok(())
     }
 
-    /// Takes a new commit timestamp, after holding the event watermark `low` below it.
+    /// Takes a new commit timestamp. It first makes sure that the published event watermark `low` does not pass the new
+    /// timestamp.
     pub fn next_ts(&self) -> CommitTs {
         self.emitter.hold_low(self.clock.now());
         self.clock.next()
     }
 
-    /// Waits for `event`, and speeds up the WAL flush that it may depend on. Fails if the request is cancelled or the
-    /// statement's deadline passes first.
+    /// Waits for `event`. It also asks for an early WAL flush, because the event may depend on unflushed records. Fails if
+    /// the request is cancelled or the statement's deadline passes first.
     pub async fn wait_for(
         &self,
         event: impl Future<Output = ()>,
@@ -198,7 +202,7 @@ impl State {
         Ok(())
     }
 
-    /// Sends an upcall to the control plane, or queues it until the ring has room.
+    /// Sends a message (an upcall) to the control plane, or queues it until the ring has room.
     pub fn upcall(&self, upcall: Upcall) {
         self.upcalls_waiting.borrow_mut().push_back(upcall);
         self.send_upcalls();
@@ -238,18 +242,19 @@ impl State {
         self.broken.borrow_mut().get_or_insert(failure);
     }
 
-    /// Registers an owner of write intents as active, once its rows are in the WAL.
+    /// Adds a statement or transaction to the active list once its rows are in the WAL. Active entries hold back the event
+    /// watermark.
     pub fn enter(&self, owner: &Rc<IntentOwner>) {
         self.active.borrow_mut().push(owner.clone());
     }
 
-    /// Removes an owner of write intents from the active list, after its rows were emitted or discarded.
+    /// Removes a statement or transaction from the active list, after its rows were emitted as events or discarded.
     pub fn leave(&self, owner: &Rc<IntentOwner>) {
         self.active.borrow_mut().retain(|o| !Rc::ptr_eq(o, owner));
     }
 
-    /// Publishes this core's oldest unfinished transaction, so that the other cores know which commit decisions it may
-    /// still look up.
+    /// Publishes the id of this core's oldest unfinished transaction. From it, the other cores know which commit decisions
+    /// this core may still need.
     pub fn publish_open(&self) {
         let transactions = self.transactions.borrow();
         let oldest = transactions.keys().next().copied();
@@ -272,14 +277,15 @@ impl State {
         ticket.wait().await
     }
 
-    /// Waits while a running check has paused the applying of commits.
+    /// Waits while `CHECK COLLECTION` has paused the applying of commits.
     pub async fn apply_allowed(&self) {
         while self.apply_held.get() > 0 {
             self.apply_released.wait().await;
         }
     }
 
-    /// Waits until memory and the table's indexes can take another row.
+    /// Applies backpressure before another row is applied. Writes out dirty pages if there are too many, and waits until
+    /// each index of the table can accept a row.
     pub async fn indexes_ready(&self, table: &Table) {
         if self.has_too_much_unwritten() {
             self.measure(table);

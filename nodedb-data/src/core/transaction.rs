@@ -70,8 +70,8 @@ enum Stage {
 pub struct Transaction {
     pub id: TxnId,
     pub owner: Rc<IntentOwner>,
-    /// The actor that is recorded with the transaction's writes. It is [`ActorId::SYSTEM`] as long as this core has
-    /// received only a rollback to a savepoint.
+    /// The actor that is recorded with the transaction's writes. It is [`ActorId::SYSTEM`] if the only request this core
+    /// has received for the transaction is a rollback to a savepoint.
     pub actor: Cell<ActorId>,
     stage: Cell<Stage>,
     /// The clock when it voted.
@@ -175,8 +175,8 @@ impl OwnTable {
 }
 
 impl Transaction {
-    /// Whether a client is running this transaction. False for a recovered transaction, and for a chunk of a load, which is
-    /// prepared long before its commit.
+    /// Whether a client is running this transaction. It is false for a recovered transaction. It is also false for a chunk
+    /// of a bulk load, which is logged as a separate transaction and prepared long before the commit.
     pub fn has_client(&self) -> bool {
         self.account.is_some()
     }
@@ -291,7 +291,8 @@ impl Transaction {
         self.owner.set_phase(voted);
     }
 
-    /// Charges memory to the account of the statement that first staged rows, until the transaction is dropped.
+    /// Charges `bytes` of memory to the account of the statement that first staged rows for this transaction. The charge
+    /// lasts until the transaction is dropped.
     pub fn charge(&self, bytes: usize) -> Result<()> {
         if let Some(account) = &self.account {
             account.charge(bytes)?;
@@ -300,7 +301,7 @@ impl Transaction {
         Ok(())
     }
 
-    /// Gives back bytes that were charged.
+    /// Releases `bytes` of the memory that was charged for this transaction.
     pub fn release(&self, bytes: usize) {
         if let Some(account) = &self.account {
             account.release(bytes);
@@ -826,8 +827,8 @@ pub fn locked() -> Failure {
     .retryable()
 }
 
-/// Fails with 40001 (retry) if rows lack the before images that a change stream needs, because the stream began while their
-/// WAL records were being built.
+/// Fails with 40001 (retry) if updated or deleted rows lack the before images that a change stream needs. That happens if
+/// the stream was started while the rows' WAL records were being built.
 pub fn check_before_images(parts: &[Part]) -> Result<()> {
     let lacks = |e: &RowEffect| e.op != EventOp::Insert && e.before.is_none();
     let incomplete = |p: &&Part| p.table.emit.get().is_some() && p.effects.iter().any(lacks);

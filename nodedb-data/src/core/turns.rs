@@ -31,12 +31,14 @@ fn class(ns: u64) -> usize {
     BOUNDS_US.partition_point(|bound| ns > bound * 1000)
 }
 
-/// Estimates the CPU time of each turn while rarely reading the thread's CPU clock, which is a system call.
+/// Estimates the CPU time of each turn of a core. It reads the thread's CPU clock only rarely, because that is a system
+/// call.
 ///
-/// If a turn's wall time falls into the first histogram bucket, so does its CPU time, and the clock is not read. A longer
-/// turn is charged the CPU time since the last reading, or its wall time if that is less. So the estimate is never too low.
-/// It is too high by at most [`UNTOLD_NS`], the time of earlier short turns. This assumes that the thread's work between
-/// turns, which is not measured, takes at most [`BETWEEN_NS`].
+/// The clock is not read for a turn whose wall time falls into the first histogram bucket, since its CPU time must fall
+/// there too. A longer turn is charged the CPU time since the last reading, capped at its wall time.
+///
+/// So the estimate is never too low. It may include the time of earlier short turns, but at most [`UNTOLD_NS`]. This
+/// assumes that the unmeasured work between two turns takes at most [`BETWEEN_NS`].
 #[derive(Debug, Default)]
 pub struct Meter {
     /// CPU time when it was asked for last.
@@ -69,7 +71,8 @@ impl Meter {
         used.min(wall_ns)
     }
 
-    /// Accounts for other work that the thread does before the next turn.
+    /// Tells the meter that the thread does unmeasured work before the next turn, so that the CPU time estimate allows for
+    /// it.
     pub fn pause(&mut self) {
         self.untold_ns += BETWEEN_NS;
     }

@@ -42,7 +42,7 @@ use crate::wal::RecordKind;
 /// Units for checking a row.
 const CHECK_UNITS: u32 = 10;
 
-/// A row that was checked and has a write intent.
+/// A row change in a write plan. It has passed its checks and is locked by a write intent.
 pub struct PlannedRow {
     pub table: Rc<Table>,
     pub key: Arc<[u8]>,
@@ -189,8 +189,8 @@ impl State {
         Ok(Some(plan))
     }
 
-    /// Whether an explicit transaction holds the lock of the row, which may last long. The control plane then waits for the
-    /// row in a way that can be cancelled.
+    /// Whether an explicit transaction holds the lock on the row. Such a lock can last a long time, so the control plane
+    /// then uses a cancellable wait.
     pub fn is_held_open(&self, table: &Table, key: &[u8]) -> bool {
         let holder = table.intents.borrow().holder(key);
         holder.is_some_and(|txn| self.open.borrow().contains_key(&txn))

@@ -10,8 +10,8 @@ use nodedb_types::row::stub::{Cell, header_of, is_stub};
 use crate::fields::malformed;
 use crate::shard::effect::Piece;
 
-/// Returns the full length of a large row, including its out-of-line values, given its stub. Returns 0 if the image is not
-/// a stub.
+/// Returns the full length in bytes of a large row, including its out-of-line values. `image` is the row's stub (the row
+/// without those values). Returns 0 if the image is not a stub.
 pub fn large_bytes(image: &[u8]) -> Result<usize> {
     match is_stub(image) {
         true => Ok(image.len() + RowView::new(image)?.out_of_line_bytes()),
@@ -29,7 +29,7 @@ pub struct Assembly {
 }
 
 impl Assembly {
-    /// Begins to reassemble a row from its logged image. An image that is not a stub is complete at once.
+    /// Begins to reassemble a row from its image in the WAL. If the row has no out-of-line values, it is complete at once.
     pub fn new(image: Arc<[u8]>) -> Result<Assembly> {
         let mut values = Vec::new();
         if !is_stub(&image) {
@@ -67,7 +67,7 @@ impl Assembly {
         self.missing == 0
     }
 
-    /// Copies a piece into the row. It must be the last of the pieces that are still missing.
+    /// Copies a piece of the out-of-line values into the row. Pieces must be added in reverse order, last piece first.
     pub fn add(&mut self, piece: &Piece<'_>) -> Result<()> {
         if piece.offset + piece.bytes.len() != self.missing {
             return Err(malformed("a piece of a large row is missing"));

@@ -169,7 +169,7 @@ impl LogIndex {
         Ok((read, complete))
     }
 
-    /// Reads a chain from a frame on.
+    /// Creates a reader for the WAL chain `id`, starting at the frame at position `from`.
     pub fn reader(&self, id: ChainId, from: Position) -> ChainReader {
         let chain = &self.chains[&id].chain;
         let io = self.io.clone();
@@ -182,8 +182,8 @@ impl LogIndex {
         chain.is_some_and(|c| c.chain.segments.contains(&at.segment()))
     }
 
-    /// The smallest commit timestamp from which on the WAL still has all commits. The module's documentation explains how
-    /// it is found.
+    /// Returns the oldest commit timestamp such that the WAL still has all commits at or after it. The module's
+    /// documentation explains how the timestamp is found.
     pub fn complete_from(&self) -> CommitTs {
         let mut from = CommitTs(0);
         let oldest = self.chains.keys().next().map_or(1, |id| id.epoch);
@@ -227,8 +227,8 @@ impl LogIndex {
         found.min().map_or(CommitTs(u64::MAX), |(_, stamp)| stamp)
     }
 
-    /// Returns the smallest commit timestamp that a retention of the newest `bytes` of WAL keeps, or 0 if it keeps
-    /// everything.
+    /// Returns the oldest commit timestamp that is still covered if only the newest `bytes` of WAL are retained. Returns 0
+    /// if the whole WAL fits.
     pub fn kept_from(&self, bytes: u64) -> CommitTs {
         let blocks = || self.chains.values().flat_map(|c| &c.blocks);
         if blocks().map(|b| b.bytes).sum::<u64>() <= bytes {
@@ -313,7 +313,7 @@ impl ChainIndex {
         Ok(())
     }
 
-    /// The first block that reaches beyond `position`.
+    /// Returns the first block of the WAL index whose frames end after `position`.
     pub fn block_after(&self, position: Position) -> Option<&Block> {
         self.blocks
             .get(self.blocks.partition_point(|b| b.to <= position))

@@ -61,8 +61,8 @@ type Frames = Rc<[(ChainId, Position)]>;
 pub struct EventLogConfig {
     pub data_dir: PathBuf,
     pub database: u64,
-    /// The number of the current server start. Its WAL chains are read up to `log_ends`, which has one position for each
-    /// core.
+    /// The number of the current server start. The WAL of this start is read only up to `log_ends`, which has one position
+    /// for each core.
     pub epoch: u32,
     pub log_ends: Vec<Arc<AtomicU64>>,
     /// The memory pool for the images of large rows.

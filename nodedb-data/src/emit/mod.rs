@@ -18,7 +18,7 @@ use nodedb_types::CommitTs;
 
 use crate::wal::Position;
 
-/// A core's end of its event ring.
+/// Sends a core's committed changes to the event plane, through the core's event ring.
 pub struct Emitter {
     ring: RefCell<rtrb::Producer<Emitted>>,
     wake: Arc<Wake>,
@@ -60,15 +60,16 @@ impl Emitter {
         }
     }
 
-    /// Notes that a commit's changes must be read from the log.
+    /// Records that a commit's changes were not sent through the event ring, so the event plane must read them from the
+    /// WAL.
     pub fn leave_to_log(&self, commit_ts: CommitTs) {
         let first = self.left_out.get().map_or(commit_ts, |f| f.min(commit_ts));
         self.left_out.set(Some(first));
         self.left_to_log.set(self.left_to_log.get() + 1);
     }
 
-    /// Tries to send the overflow notice for commits that did not fit into the ring. Returns true if no notice is pending
-    /// any more.
+    /// Tries to tell the event plane that some commits did not fit into the ring and must be read from the WAL. Returns
+    /// true if nothing is left to report.
     pub fn report_overflow(&self) -> bool {
         let Some(from) = self.left_out.get() else {
             return true;
@@ -85,8 +86,8 @@ impl Emitter {
         self.left_to_log.get()
     }
 
-    /// Whether an overflow notice is pending and the ring has room for it. The core checks this before it sleeps. The event
-    /// plane wakes a core whose ring it found full.
+    /// Whether skipped commits still have to be reported to the event plane, and the ring now has room for that message.
+    /// The core checks this before it sleeps. The event plane wakes a core whose ring it found full.
     pub fn can_report_overflow(&self) -> bool {
         self.left_out.get().is_some() && self.ring.borrow().slots() > 0
     }
@@ -97,9 +98,9 @@ impl Emitter {
         pushed
     }
 
-    /// Publishes that every commit below `low` has been emitted, and that the log is durable up to
-    /// `log_end`. The mark is stored last, so a reader that sees it finds these commits in the ring
-    /// or in the log.
+    /// Publishes the watermark `low`, below which every commit has been emitted, and the position `log_end`, up to which
+    /// the WAL is durable. The watermark is stored last, so a reader that sees it can find those commits in the ring or in
+    /// the WAL.
     pub fn publish(&self, low: CommitTs, log_end: Position) {
         self.log_end.store(log_end.to_bits(), Ordering::SeqCst);
         // What was left out and not spoken of holds it down, or its absence would look final.
@@ -110,15 +111,15 @@ impl Emitter {
         }
     }
 
-    /// Lowers the published watermark to at most `now`, so that nothing above it counts as final. Call it before taking a
-    /// commit timestamp or voting at `now`.
+    /// Lowers the published event watermark to at most `now`, so that readers do not assume that later commits have all
+    /// been emitted. Call it before taking a commit timestamp or voting at `now`.
     pub fn hold_low(&self, now: CommitTs) {
         if self.low.low.load(Ordering::Relaxed) > now.0 {
             self.low.low.store(now.0, Ordering::SeqCst);
         }
     }
 
-    /// Wakes the event plane if there is news since the last call.
+    /// Wakes the event plane if events were sent or the watermark has moved since the last call.
     pub fn ring(&self) {
         if self.rung.take() {
             self.wake.notify();

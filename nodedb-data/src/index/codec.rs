@@ -88,7 +88,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Sets of rows by their numbers. Empty ones are left out.
+/// Numbered sets of row ids, as an index snapshot stores them. Empty sets are left out.
 pub type Sets = BTreeMap<u32, RowSet>;
 
 /// Creates a part of an index snapshot that stores numbered sets of rows.
@@ -144,7 +144,7 @@ pub fn write_block(block: u16, ids: &BlockSet, out: &mut Vec<u8>) {
     }
 }
 
-/// Reads the number of a block and how many ids follow.
+/// Reads the header of one block of a row set. Returns the block number and the count of ids that follow.
 pub fn read_block_head(reader: &mut Reader<'_>) -> Result<(u16, usize)> {
     Ok((reader.u16()?, usize::from(reader.u16()?) + 1))
 }

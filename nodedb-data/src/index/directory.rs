@@ -30,14 +30,14 @@ fn block_of(row: u32) -> u16 {
 }
 
 impl Directory {
-    /// The page of the range that begins at `first`.
+    /// Returns the page that holds the range of row ids beginning at `first`.
     pub fn get(&self, first: u32) -> Option<PageId> {
         let (found, page) = self.floor(first)?;
         (found == first).then_some(page)
     }
 
-    /// Returns the page of the range that begins at `first`, assuming that all ranges have `rows` rows. It needs no search
-    /// if there are no gaps between the ranges.
+    /// Returns the page that holds the range of row ids beginning at `first`. It assumes that every range has `rows` ids,
+    /// and so avoids a search if there are no gaps between the ranges.
     #[inline]
     pub fn get_spaced(&self, first: u32, rows: u32) -> Option<PageId> {
         let entries = self.blocks.get(&block_of(first))?;
@@ -48,14 +48,15 @@ impl Directory {
         }
     }
 
-    /// Returns the last range in the block of `row` that begins at or before `row`.
+    /// Returns the last range of row ids that begins at or before `row`. Only ranges in the same block of ids as `row` are
+    /// considered.
     pub fn floor(&self, row: u32) -> Option<Entry> {
         let entries = self.blocks.get(&block_of(row))?;
         let behind = entries.partition_point(|(first, _)| *first <= row);
         entries[..behind].last().copied()
     }
 
-    /// Returns the first range that begins at or after `row`.
+    /// Returns the first range of row ids that begins at or after `row`.
     pub fn ceiling(&self, row: u32) -> Option<Entry> {
         self.blocks.range(block_of(row)..).find_map(|(_, entries)| {
             let at = entries.partition_point(|(first, _)| *first < row);
@@ -63,7 +64,7 @@ impl Directory {
         })
     }
 
-    /// Adds the range that begins at `first`, with its page. The range must not exist yet.
+    /// Records that `page` holds the range of row ids beginning at `first`. The range must not exist yet.
     pub fn insert(&mut self, first: u32, page: PageId) {
         self.id = None;
         let entries = Rc::make_mut(self.blocks.entry(block_of(first)).or_default());

@@ -34,7 +34,7 @@ pub struct Source(Box<dyn Any>);
 /// A prepared ranking of some index method.
 pub struct Ranking(Box<dyn Any>);
 
-/// A walk over the entries of some index method.
+/// The type-erased state of a scan that hashes all entries of an index, for `CHECK COLLECTION`.
 pub struct HashScan(Box<dyn Any>);
 
 fn own<T: 'static>(state: &dyn Any) -> &T {
@@ -49,7 +49,7 @@ fn own_mut<T: 'static>(state: &mut dyn Any) -> &mut T {
         .expect("a state returns to the index method that made it")
 }
 
-/// Wraps an index for a shard.
+/// Wraps an index in the type-erased, shared handle that a shard holds.
 pub(crate) fn share<E: IndexMethod>(method: E) -> Result<SharedIndex> {
     Ok(Erased::shared(method.pages().clone(), Ok(method)))
 }

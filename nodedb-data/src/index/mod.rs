@@ -61,7 +61,7 @@ pub use snapshot::{IndexSnapshot, LoadedPart, SnapshotPart};
 /// A handle to an index, shared by its shard and the running queries.
 pub type SharedIndex = Rc<RefCell<dyn DynIndexMethod>>;
 
-/// Makes the empty index of one shard. It is invalid if its method refuses the definition.
+/// Creates an empty index for one shard. If the index method rejects the definition, the returned index is marked invalid.
 pub fn open(index: &Index, collection: &Collection, pages: Pages) -> SharedIndex {
     let made = erased::caught(|| make(index, collection, pages.clone()));
     let method = made.unwrap_or_else(|cause| erased::invalid(pages, cause));
@@ -110,7 +110,8 @@ pub struct Estimate {
     pub row: u32,
 }
 
-/// The result of a ranking by an index: the best of the allowed rows, with statistics.
+/// The result of a ranking by an index, such as a vector or full-text search: the best rows that pass the query's filter,
+/// with statistics.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Ranked {
     /// The best `k` rows and all rows that tie with the k-th, as (score, row id), best first. Ties are in any order, and
@@ -122,31 +123,34 @@ pub struct Ranked {
     pub seen: u64,
     /// The number of candidate rows that were scored. The other candidates were ruled out by a bound.
     pub scored: u64,
-    /// The statistics of the graph search, if the ranking searched a graph.
+    /// The statistics of the HNSW graph search, if the ranking used the graph of a vector index.
     pub walked: Option<Walked>,
 }
 
 /// The statistics of one search of an HNSW graph.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Walked {
-    /// The [class](nodedb_bridge::op::vector::filter_class) of the search's filter.
+    /// The [selectivity class](nodedb_bridge::op::vector::filter_class) of the vector search's filter.
     pub class: usize,
     pub effort: Effort,
-    /// The number of nodes whose distance the search estimated.
+    /// The number of HNSW graph nodes whose distance the vector search estimated.
     pub visits: u64,
-    /// The number of allowed rows that were scanned because they are not in the graph yet.
+    /// The number of rows that pass the vector search's filter but are not in the HNSW graph yet, and so had to be scanned.
     pub unlinked: u64,
-    /// Whether the graph search was abandoned for a scan of all rows, because it took too long or found too few rows.
+    /// Whether the vector search gave up on the HNSW graph and scanned all rows instead. That happens if the graph search
+    /// takes too long or finds too few rows.
     pub is_abandoned: bool,
 }
 
 /// The position of a row in an index's order: its order-preserving key bytes and its row id.
 pub type OrderPosition = (Box<[u8]>, u32);
 
-/// The XOR of the hashes of an index's entries, for each chunk (row id / 1024). Chunks whose XOR is zero are left out.
+/// Checksums of an index's entries, one for each chunk of 1,024 row ids. A checksum is the XOR of the entries' hashes.
+/// Chunks whose checksum is zero are left out.
 pub type Hashes = BTreeMap<u32, u64>;
 
-/// Adds the hash of an entry of `surrogate` to its chunk. Adding it twice takes it out.
+/// XORs the hash of an index entry into the checksum of the chunk that contains the row id `surrogate`. Mixing in the same
+/// hash again removes it.
 pub fn mix(hashes: &mut Hashes, surrogate: u32, hash: u64) {
     let chunk = surrogate / CHUNK_IDS;
     let sum = hashes.entry(chunk).or_default();
@@ -158,8 +162,8 @@ pub fn mix(hashes: &mut Hashes, surrogate: u32, hash: u64) {
 
 /// An index of one collection on one shard.
 pub trait IndexMethod: 'static {
-    /// A prepared predicate, with its constants encoded and its words analysed. It also holds the cursor for evaluating it
-    /// block by block.
+    /// A predicate that is prepared for this index: its constants are encoded and any search text is analysed. It also
+    /// holds the cursor for evaluating the predicate block by block.
     type Source: 'static;
     /// A prepared ranking, with the state of its execution.
     type Ranking: 'static;
@@ -187,12 +191,15 @@ pub trait IndexMethod: 'static {
         after: Option<&RowView<'_>>,
     ) -> Result<()>;
 
-    /// Fails with 54000 or the like for a row that the index cannot take. It must compute everything that can
-    /// fail in [`IndexMethod::pin`] and [`IndexMethod::apply`] because of the row's values. It is called before the
-    /// write is logged, and before a build adds the row (N1).
+    /// Fails, with 54000 for example, if the index cannot accept the row. It is called before the write is logged, and
+    /// before an index build adds the row (N1).
+    ///
+    /// An implementation must detect every error that the row's values could cause in [`IndexMethod::pin`] or
+    /// [`IndexMethod::apply`].
     fn check_row(&self, row: &RowView<'_>) -> Result<()>;
 
-    /// Whether the index accepts an out-of-line value in one of its columns. An index cannot read out-of-line values.
+    /// Whether the index can accept a row with this out-of-line value. Indexes cannot read out-of-line values, so the index
+    /// must not need the value's contents.
     fn takes_unread(&self, value: &OutOfLine) -> bool {
         let _ = value;
         false
@@ -205,13 +212,13 @@ pub trait IndexMethod: 'static {
         Poll::Ready(())
     }
 
-    /// Prepares a predicate; fails for an op of another index method.
+    /// Prepares a predicate for evaluation with this index. Fails if `op` belongs to another index method.
     fn source(&self, op: &IndexOp) -> Result<Self::Source>;
 
     fn estimate(&self, source: &Self::Source) -> Estimate;
 
-    /// Returns the number of rows in the applied state that match the predicate. Returns `None` if the index cannot count
-    /// them without visiting them.
+    /// Returns the number of rows that match the predicate, as of the latest applied commit. Returns `None` if the index
+    /// cannot count the rows without visiting them.
     fn count(&self, source: &Self::Source) -> Step<Option<u64>> {
         let _ = source;
         Ok(None)
@@ -225,8 +232,8 @@ pub trait IndexMethod: 'static {
         turn: &Turn<'_>,
     ) -> Poll<Result<Option<u16>>>;
 
-    /// Evaluates the predicate for one block. The result is exact for the rows of `wanted` (`None`: all rows) in the
-    /// applied state. The caller ignores the result for other rows.
+    /// Evaluates the predicate for one block of row ids, as of the latest applied commit. The result must be exact for the
+    /// rows in `wanted`, or for all rows if that is `None`. The caller ignores the result for other rows.
     ///
     /// Blocks are requested in ascending order, possibly with gaps and repeats. After `Pending`, the call is repeated with
     /// the same `wanted`.
@@ -248,8 +255,8 @@ pub trait IndexMethod: 'static {
         false
     }
 
-    /// Appends the columns of the next matching rows to `sink`, taken from the index entries of the applied state. Returns
-    /// true at the end, and false if it must be called again.
+    /// Appends the columns of the next matching rows to `sink`, reading only the index entries as of the latest applied
+    /// commit. Returns true at the end, and false if it must be called again.
     fn read_entries(
         &self,
         source: &mut Self::Source,
@@ -260,7 +267,7 @@ pub trait IndexMethod: 'static {
         Err(Failure::internal("the index has no values of columns").into())
     }
 
-    /// Prepares a ranking; fails for a rank of another index method.
+    /// Prepares a ranking of rows by distance or text score. Fails if `rank` belongs to another index method.
     fn ranking(&self, rank: &IndexRank) -> Result<Self::Ranking> {
         let _ = rank;
         Err(Failure::internal("the index does not rank"))
@@ -299,8 +306,9 @@ pub trait IndexMethod: 'static {
         Err(Failure::internal("the index does not rank"))
     }
 
-    /// Returns this shard's share of the text statistics that scoring needs from all shards, in the applied state.
-    /// `ranking` was prepared only for this call. If `of` is given, only its rows are counted.
+    /// Returns this shard's share of the full-text statistics, as of the latest applied commit. Scoring needs these
+    /// statistics from all shards. If `of` is given, only the rows in that set are counted. `ranking` was prepared only for
+    /// this call.
     fn poll_statistics(
         &self,
         ranking: &mut Self::Ranking,
@@ -337,7 +345,8 @@ pub trait IndexMethod: 'static {
         None
     }
 
-    /// Whether an ordered scan can stop, because no entry from the key `order` on matches the predicate.
+    /// Whether an ordered scan can stop at the key `order`, because neither that key nor any later one matches the
+    /// predicate.
     fn is_over(&self, source: &Self::Source, order: &[u8], direction: Direction) -> bool {
         let _ = (source, order, direction);
         false
@@ -370,21 +379,21 @@ pub trait IndexMethod: 'static {
         turn: &Turn<'_>,
     ) -> Poll<Result<()>>;
 
-    /// Frees the index's memory outside its pages in steps, until the rest is cheap to drop at once. It is called when the
-    /// index has no readers left.
+    /// Frees the memory that the index holds outside its pages. It works in small steps, until the rest is cheap to drop at
+    /// once. It is called when the index has no readers left.
     fn dismantle(&mut self, budget: &Budget) -> Step<()> {
         let _ = budget;
         Ok(())
     }
 
-    /// Background work such as merging runs, until nothing is left to do.
+    /// Does the index's background work, such as merging sorted runs, until nothing is left to do.
     fn work(&mut self, budget: &Budget) -> Step<()> {
         let _ = budget;
         Ok(())
     }
 
-    /// Whether queries are slower until [`IndexMethod::work`] has caught up with the applied rows. Such work gets a
-    /// share of a busy core, and a build waits for it.
+    /// Whether the index has a backlog of applied rows that slows queries until [`IndexMethod::work`] has processed it.
+    /// Such work gets a share of even a busy core, and an index build waits for it.
     fn is_behind(&self) -> bool {
         false
     }
@@ -396,7 +405,7 @@ pub trait IndexMethod: 'static {
         Ok(false)
     }
 
-    /// Returns the number of nodes in the index's graph, and the number of nodes added or removed since startup.
+    /// Returns the number of nodes in a vector index's HNSW graph, and the number of nodes added or removed since startup.
     fn graph_size(&self) -> (u64, u64) {
         (0, 0)
     }
@@ -438,7 +447,8 @@ pub trait IndexMethod: 'static {
     fn bytes(&self) -> usize;
 }
 
-/// True when the smallest score is the best.
+/// Whether a smaller score is better in this ranking. That is true for vector and spatial distances, and false for text
+/// relevance.
 pub fn smallest_first(rank: &IndexRank) -> bool {
     match rank {
         IndexRank::Vector(_) | IndexRank::Spatial(_) => true,

@@ -130,7 +130,7 @@ impl Pages {
         id
     }
 
-    /// The content of a page, if it is in memory.
+    /// Returns the decoded content of a page, or stops with a page miss if the page is not in memory.
     pub fn get<T: Content>(&self, id: PageId) -> Step<Rc<T>> {
         let page = self.0.page_table.borrow().read(id.0)?.clone();
         Ok(self.decoded(id, page)?)
@@ -169,14 +169,14 @@ impl Pages {
         }
     }
 
-    /// Keeps a page in memory, once it is there, until [`Pages::unpin`].
+    /// Pins a page: after it has been read into memory, it is not evicted until [`Pages::unpin`].
     pub fn pin(&self, id: PageId) {
         if !self.0.page_table.borrow().set_pinned(id.0, true) {
             self.0.pinned.borrow_mut().push(id);
         }
     }
 
-    /// Whether all pinned pages are in memory. Begins to read some of those that are not.
+    /// Checks that all pinned pages are in memory. If some are not, starts to read a few of them and returns a page miss.
     pub fn check_pinned(&self) -> Result<(), PageMiss> {
         let (pinned, page_table) = (self.0.pinned.borrow(), self.0.page_table.borrow());
         let in_use = pinned.iter().filter(|id| page_table.contains(id.0));
@@ -198,7 +198,8 @@ impl Pages {
         }
     }
 
-    /// The content of a page that is pinned, or was added or read in this turn.
+    /// Returns the content of a page without reading from disk. The page must be pinned, or have been added or read in this
+    /// turn.
     pub fn pinned<T: Content>(&self, id: PageId) -> Result<Rc<T>> {
         let page = self
             .0
@@ -235,7 +236,7 @@ impl Pages {
         self.0.free.borrow_mut().push(id);
     }
 
-    /// Frees the pages of lists that were dropped.
+    /// Frees the pages that belonged to dropped [`PageList`]s, in steps.
     pub fn collect(&self, budget: &Budget) -> Step<()> {
         while let Some(id) = self.0.released.borrow_mut().pop() {
             self.remove(id);
@@ -244,7 +245,7 @@ impl Pages {
         Ok(())
     }
 
-    /// Frees all pages of an index that nobody reads any more.
+    /// Frees all pages of the index, in steps. The index must have no readers left.
     pub fn dismantle(&self, budget: &Budget) -> Step<()> {
         while let Some(last) = self.0.end.get().checked_sub(1) {
             self.0.end.set(last);
@@ -307,7 +308,7 @@ impl Pages {
     }
 }
 
-/// The ordered pages of a structure that is written once, such as a run. Dropping the list releases the pages.
+/// The pages, in order, of an immutable index structure such as a sorted run. Dropping the list releases the pages.
 pub struct PageList {
     pages: Pages,
     ids: Vec<PageId>,

@@ -26,7 +26,7 @@ use super::codec::Reader;
 use super::step::{Step, pay};
 use crate::pace::Budget;
 
-/// Longest header of a snapshot, bytes.
+/// The maximum size of an index snapshot's header, in bytes.
 pub const SNAPSHOT_HEADER_BYTES_MAX: usize = 64 << 10;
 /// The version of the snapshot of an invalid index. No index method uses it.
 const INVALID_VERSION: u16 = u16::MAX;
@@ -51,7 +51,8 @@ impl IndexSnapshot {
         IndexSnapshot { header, parts }
     }
 
-    /// The snapshot of an invalid index: [`INVALID_VERSION`], no parts, and the SQLSTATE and message of the cause.
+    /// Creates the snapshot of an invalid index. It has the version [`INVALID_VERSION`] and no parts, and stores the
+    /// SQLSTATE and message of `cause`.
     pub(super) fn of_invalid(cause: &Failure) -> IndexSnapshot {
         let text = format!("{}{}", cause.sqlstate(), cause.message());
         let text = &text[..text.floor_char_boundary(CAUSE_BYTES_MAX)];
@@ -59,7 +60,8 @@ impl IndexSnapshot {
     }
 }
 
-/// Why the index is invalid, if this is the header of an invalid index.
+/// Returns the error that made an index invalid, as its snapshot header records it. Returns `None` if the header does not
+/// mark the index as invalid.
 pub fn invalid_cause(header: &[u8]) -> Option<Failure> {
     let text = header.strip_prefix(&INVALID_VERSION.to_le_bytes())?;
     let text = String::from_utf8_lossy(text.strip_prefix(&[0; 4])?);
@@ -81,7 +83,7 @@ pub fn read_header<const N: usize>(header: &[u8], version: u16, parts: usize) ->
 /// Appends the entry at a cursor, which is 0 at first, and returns the next cursor; `None` at the end.
 type WriteEntry = Box<dyn Fn(u64, &mut Vec<u8>) -> Option<u64>>;
 
-/// A part of a snapshot. It is written as a whole, unless it is on disk already.
+/// One part of an index snapshot. A checkpoint writes the whole part, or skips it if it is already on disk.
 pub struct SnapshotPart {
     pub id: u64,
     entry: WriteEntry,
@@ -112,7 +114,8 @@ impl SnapshotPart {
         })
     }
 
-    /// Appends entries until `out` has `enough` bytes. True when more may follow.
+    /// Encodes the part's entries from `cursor` on into `out`, until `out` has at least `enough` bytes. Returns true if
+    /// more entries may follow.
     pub fn write(
         &self,
         cursor: &mut u64,
@@ -150,7 +153,7 @@ impl<'a> LoadedPart<'a> {
         }
     }
 
-    /// Calls `entry` until all bytes are read.
+    /// Decodes the rest of the part by calling `entry` repeatedly, until no bytes are left.
     pub fn entries(
         &mut self,
         budget: &Budget,

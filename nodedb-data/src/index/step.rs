@@ -62,8 +62,8 @@ pub fn poll<T>(turn: &Turn<'_>, mut step: impl FnMut() -> Step<T>) -> Poll<Resul
     }
 }
 
-/// Discards the result of a step that has no waiter. After a page miss, it starts to read the page for the next try. An
-/// error is left for the next reader of that page to report.
+/// Discards the result of a step that no task waits for. If the step missed a page, starts to read that page for the next
+/// try. An error is not reported here, but by the page's next reader.
 pub fn leave<T>(step: Step<T>) {
     if let Err(Stop::PageMiss(miss)) = step {
         drop(miss.fetch());

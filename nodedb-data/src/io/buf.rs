@@ -10,7 +10,8 @@ use std::num::NonZero;
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
 
-/// Alignment of every buffer, and of offsets and lengths in files opened `direct`, bytes.
+/// The alignment in bytes of every I/O buffer. Offsets and lengths in files opened with `direct` must be multiples of it
+/// too.
 pub const ALIGNMENT: usize = 4096;
 
 /// Most buffers of one size that the pool keeps.

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use super::IoHandle;
 
-/// A background future: polled beside the main one, dropped with it.
+/// A future that is polled alongside the main future, and is dropped when the main future ends.
 pub type Background = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Set by any waker of the futures that are driven.
@@ -23,7 +23,7 @@ impl Wake for Woken {
     }
 }
 
-/// Runs `main` to its end. None when the disk has halted first (simulation only).
+/// Runs `main` to completion on the calling thread. Returns `None` if the simulated disk loses power first.
 pub fn run<T>(io: &IoHandle, main: impl Future<Output = T>) -> Option<T> {
     run_with(io, main, Vec::new())
 }

@@ -19,7 +19,8 @@ pub enum IoErrorKind {
     Os(i32),
 }
 
-/// Which part of an operation failed. A full disk is harmless while writing, not while syncing.
+/// The stage at which an I/O operation failed. The stage matters for a full disk, which is harmless during a write but not
+/// during a sync.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stage {
     Open,

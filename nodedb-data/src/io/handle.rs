@@ -93,7 +93,7 @@ impl IoHandle {
         self.pool.borrow_mut().give(buf);
     }
 
-    /// Starts any operation; its future yields the whole completion.
+    /// Starts an I/O operation of any kind. The returned future yields its [`Completion`].
     pub fn submit(&self, op: IoOp) -> PendingIo<'_> {
         let mut inner = self.inner.borrow_mut();
         let slot = match inner.free.pop() {

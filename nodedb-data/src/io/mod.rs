@@ -37,7 +37,8 @@ pub use error::{IoError, IoErrorKind, Stage};
 pub use handle::{IoHandle, PendingIo};
 pub use uring::probe_uring;
 
-/// Names an operation in flight; chosen by the submitter, unique among those in flight.
+/// Identifies an I/O operation in flight. The submitter chooses the token, which must be unique among the operations in
+/// flight.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Token(pub u64);
 

@@ -51,7 +51,8 @@ impl Changes {
         self.record_run(commit, IdRun::one(surrogate));
     }
 
-    /// Records that a run of rows with consecutive ids is written or deleted at `commit`. The run counts as one change.
+    /// Records that the rows with the consecutive ids `ids` are written or deleted at `commit`. Together they count as one
+    /// change.
     pub fn record_run(&mut self, commit: CommitTs, ids: IdRun) {
         let mark = self.mark();
         self.log.push((commit, ids));

@@ -18,8 +18,8 @@ use crate::pace::{Budget, Turn};
 
 /// The destination of the frames of one reply.
 pub trait Sink {
-    /// Sends the frame in `frame` and takes it out, if the reader has granted credit. Otherwise returns `Pending`, and
-    /// wakes the task when there may be credit.
+    /// Takes the reply frame out of `frame` and sends it, if the reader has granted credit. Otherwise returns `Pending`,
+    /// and wakes the task when there may be credit.
     fn poll_send(&mut self, frame: &mut Option<Frame>, cx: &mut TaskContext<'_>) -> Poll<()>;
 
     /// Whether the reader of the reply has gone away.

@@ -29,7 +29,8 @@ use crate::row_set::BlockSet;
 pub(super) enum EvaluatedState<'a> {
     /// The latest applied state. Results are meaningless for rows that changed since the snapshot (the set U).
     Applied,
-    /// The versions that the snapshot sees of these changed rows (rows of U). They are evaluated one by one.
+    /// The given rows have changed since the snapshot (they are in the set U). Each is evaluated on its own, in the version
+    /// that the snapshot sees.
     Visible(&'a BlockSet),
 }
 
@@ -179,7 +180,8 @@ impl Part {
         Ok(truth)
     }
 
-    /// True when the expression reads rows.
+    /// Whether evaluating `set` requires reading rows, because one of its predicates is an expression that no index
+    /// answers.
     pub(super) fn is_row_wise(&self, set: &SetExpr) -> bool {
         match set {
             SetExpr::All | SetExpr::Nothing => false,

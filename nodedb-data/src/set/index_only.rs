@@ -23,9 +23,11 @@ use crate::pace::{BLOCK_OPERATION, INDEX_STEP};
 use crate::row_set::{RowSet, RowSetBuilder};
 use crate::rows::{Mark, Rows};
 
-/// Prepares an index-only read, with one part for each shard. Returns `None` unless the query's index has all columns that
-/// the query reads. Each part's set is only the index predicate. The other sources are expressions, which the caller must
-/// test.
+/// Prepares an index-only read, and returns one [`Part`] for each shard. Returns `None` unless the query's index has all
+/// columns that the query reads.
+///
+/// The parts evaluate only the index predicate. The query's other predicates are row-wise expressions, which the caller
+/// must test.
 pub(super) fn parts_of(query: &SetQuery, shards: &[Rc<dyn Rows>]) -> Result<Option<Vec<Part>>> {
     let Some(at) = query.sole_lookup() else {
         return Ok(None);

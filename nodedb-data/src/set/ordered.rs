@@ -26,7 +26,7 @@ pub(super) enum OrderSource<'q> {
     Index {
         index: IndexId,
         columns: usize,
-        /// The condition on the index that all rows meet.
+        /// The predicate on this index that every matching row of the query satisfies, if there is one.
         within: Option<&'q IndexOp>,
     },
 }
@@ -40,8 +40,8 @@ fn size(entry: &Entry) -> usize {
     ENTRY_BYTES + entry.0.len() + entry.1.len()
 }
 
-/// Sends the matching rows of all parts in sorted order. Returns their number before the limit is applied, or `None` if it
-/// stopped before finding them all.
+/// Sends the matching rows of all shards in sorted order. Returns the number of matching rows, ignoring the limit, or
+/// `None` if the scan stopped before it found them all.
 pub(super) async fn send(
     cx: &Context,
     parts: &[Part],
@@ -68,7 +68,8 @@ pub(super) async fn send(
     Ok(Some(found))
 }
 
-/// Charges the work units for sorting the last run, then sorts it and returns all items in order.
+/// Finishes a sort and returns all items in order. It first charges the work units for sorting the items that are still
+/// unsorted.
 pub(super) async fn finish<T: Ord>(cx: &Context, sorter: Sorter<T>) -> Result<Sorted<T>> {
     cx.spend(sorter.finish_units()).await?;
     Ok(sorter.finish())
@@ -107,8 +108,8 @@ impl<'a> Gather<'a> {
         }
     }
 
-    /// Whether a row with the index key `order`, or a later key in scan direction, could still be kept. `order` covers all
-    /// columns of the index, although the rows may be sorted by only its first columns.
+    /// Whether an ordered index scan that has reached the key `order` can still find a row that makes the limit. `order`
+    /// has all columns of the index, even if the rows are sorted by only the first ones.
     pub(super) fn wants_from(&self, order: &[u8]) -> bool {
         let order = turn(order.into(), self.direction);
         self.sorter.wants(|worst| {

@@ -69,8 +69,8 @@ fn name_and_type(collection: &Collection, column: &OutputColumn) -> Result<(Stri
 }
 
 impl Batcher {
-    /// Creates a batcher for the output columns. `source` returns the expression of the source at a given position, or
-    /// `None` if that source is not an expression.
+    /// Creates a builder of output batches with these columns. `source` returns the expression of the query's predicate at
+    /// a given position, or `None` if that predicate is not a row-wise expression.
     pub(super) fn new(
         collection: &Collection,
         columns: &[OutputColumn],
@@ -114,7 +114,7 @@ impl Batcher {
         self.batch.rows()
     }
 
-    /// True when the row might not fit any more, and the batch should be taken first.
+    /// Whether the batch may be too full for this row. If so, the caller should finish the batch before it adds the row.
     pub(super) fn is_full_for(&self, version: &Version<'_>) -> bool {
         let cells = self.cells.len() * 16 + version.row.len() + version.key.len();
         self.batch.rows() > 0 && self.batch.bytes() + cells > FRAME_BYTES_MAX
@@ -127,8 +127,8 @@ impl Batcher {
         row.has_out_of_line(shown.chain(tested))
     }
 
-    /// Appends a row of `shard` to the batch. `truth` returns the row's result for an index source. The caller must then
-    /// call [`Batcher::evaluate_full`], or [`Batcher::finish_large`] for a large row.
+    /// Appends a row of `shard` to the batch. `truth` returns the row's truth value for the index predicate at a given
+    /// position. The caller must then call [`Batcher::evaluate_full`], or [`Batcher::finish_large`] for a large row.
     pub(super) fn push(
         &mut self,
         shard: ShardId,
@@ -161,7 +161,7 @@ impl Batcher {
         Ok(())
     }
 
-    /// Evaluates the expressions that have collected enough rows.
+    /// Evaluates each output expression whose buffer of pending input rows is full.
     pub(super) async fn evaluate_full(&mut self, cx: &Context) -> Result<()> {
         for deferred in &mut self.deferred {
             if Expression::is_full(&deferred.rows) {

@@ -278,7 +278,7 @@ impl Part {
         }
     }
 
-    /// The condition on the key that every row of the set meets, if there is one.
+    /// Returns the condition on the primary key that every matching row must meet, if the query has one.
     pub(super) fn keys(&self) -> Option<&RefCell<Keys>> {
         let terms = match &self.set {
             SetExpr::And(terms) => &terms[..],
@@ -414,7 +414,8 @@ impl Part {
         }
     }
 
-    /// Numbers the sources in the order of their evaluation. Those that are tested while rows are read come last.
+    /// Records in `to` the order in which the query's predicates are evaluated, as a step number for each. Predicates that
+    /// are tested while rows are read come last.
     pub(super) fn report_steps(&self, to: &mut [SourceReport]) {
         let (mut order, mut left) = (Vec::new(), vec![&self.set]);
         while let Some(set) = left.pop() {
@@ -513,7 +514,8 @@ impl Leaf {
         }
     }
 
-    /// Counts the rows of an answer that lie outside of `wanted`.
+    /// Counts the rows that match this predicate but are not in `wanted`. `EXPLAIN ANALYZE` subtracts them from the rows
+    /// that the predicate kept.
     pub(super) fn count_unwanted(&self, truth: &Truth, wanted: &BlockSet) {
         let mut outside = truth.yes.clone();
         outside.subtract(wanted);

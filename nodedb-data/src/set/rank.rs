@@ -78,7 +78,7 @@ impl PartialEq for Scored {
 
 impl Eq for Scored {}
 
-/// The summary of a ranking over all parts: the size of the row set and the strategy used.
+/// The summary of a top-k ranking over a core's shards: the number of matching rows and the strategy used.
 pub(super) struct Outcome {
     pub(super) set_rows: u64,
     pub(super) how: String,
@@ -138,7 +138,7 @@ impl ScoredRows<'_> {
     }
 }
 
-/// Sends the rows of the parts best first.
+/// Ranks the matching rows of this core's shards and sends them, best first.
 pub(super) async fn send(
     cx: &Context,
     parts: &[Part],

@@ -72,8 +72,8 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Starts a scan that tests unchanged rows only against `set`. The result may therefore be larger than the part's set,
-    /// and the caller must test the rest of the predicate.
+    /// Starts a scan that evaluates `set` instead of the query's whole predicate, for rows that have not changed since the
+    /// snapshot. It may therefore return too many rows, and the caller must test the rest of the predicate.
     pub(super) fn of_set(part: &'a Part, cx: &'a Context, set: &'a SetExpr) -> Scan<'a> {
         Scan {
             part,

@@ -17,7 +17,7 @@ struct Stored {
 }
 
 impl Part {
-    /// The set of this part, if an earlier query has evaluated it.
+    /// Returns this shard's matching rows, if an earlier query of the same statement has computed and cached them.
     pub(super) fn stored_set(&self, cx: &Context) -> Option<&RowSet> {
         let stored = self.hints.shared.as_ref()?.get(self.shard())?;
         let stored = stored.downcast_ref::<Stored>()?;

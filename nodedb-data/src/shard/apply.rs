@@ -49,7 +49,7 @@ pub fn units_of(rows: usize, bytes: usize) -> u32 {
 /// The result of one step of releasing row versions.
 #[derive(Clone, Copy, Debug)]
 pub struct Released {
-    /// The cost of the step, measured in released row versions.
+    /// The amount of work that the step did, expressed as a number of released row versions.
     pub versions: usize,
     /// Whether more may be left to release.
     pub more: bool,
@@ -173,8 +173,8 @@ impl Table {
         Ok(())
     }
 
-    /// Checks that an effect read from the WAL is consistent with the current rows, and fails with XX001 if not.
-    /// [`Table::try_apply`] only asserts this, for effects that the running server has already checked.
+    /// Checks that a row effect read from the WAL is consistent with the current rows, and fails with XX001 if not.
+    /// [`Table::try_apply`] has only assertions for this, because a running server checks its effects beforehand.
     pub async fn check_replayed(&self, effect: &RowEffect) -> Result<()> {
         let known = self.paged(|t| t.surrogate_of(&effect.key)).await?;
         let right = match effect.op {
@@ -358,7 +358,7 @@ impl Table {
         !location.is_none() && location.is_deletion()
     }
 
-    /// Whether there is anything that a later trim could release.
+    /// Whether the table still keeps data for old snapshots that [`Table::trim`] could release later.
     pub fn has_history(&self) -> bool {
         self.history.borrow().oldest().is_some()
     }
@@ -368,7 +368,7 @@ impl Table {
         self.history.borrow().memory() + self.changes.borrow().heap_bytes()
     }
 
-    /// The lowest snapshot that could be read if the oldest `count` versions were released.
+    /// Returns the oldest snapshot that would still be readable after releasing the `count` oldest row versions.
     pub fn history_end_of(&self, count: usize) -> Option<CommitTs> {
         self.history.borrow().end_of(count)
     }

@@ -208,9 +208,9 @@ impl Shard {
         table.reset_index(id);
     }
 
-    /// Writes dirty pages of rows, keys and indexes to free blocks, so that they can be evicted. No root refers to them
-    /// before the next checkpoint, so this may run while a commit is half applied. It fails with the same errors as a
-    /// checkpoint.
+    /// Writes dirty pages of rows, keys and indexes to free blocks of the shard's file, so that they can be evicted. This
+    /// may run while a commit is half applied, because recovery does not use these blocks before the next checkpoint. It
+    /// fails with the same errors as a checkpoint.
     pub async fn write_out(&self, io: &Rc<IoHandle>, dir: &Path, budget: &Budget) -> Result<()> {
         let _writing = self.store.begin_writing().await;
         let file = self.store_file(io, dir).await?;
@@ -236,11 +236,11 @@ impl Shard {
         writer.flush().await
     }
 
-    /// Writes a snapshot of the shard as its new checkpoint and returns the bytes written. On
-    /// failure the last checkpoint stays valid: 53100 when the disk is full, 58030 when it failed.
+    /// Writes a snapshot of the shard as its new checkpoint, and returns the number of bytes written. Fails with 53100 if
+    /// the disk is full, and with 58030 on an I/O error. The last checkpoint then stays valid.
     ///
-    /// `held`: a backup reads the extents of earlier checkpoints, so they are not freed yet.
-    /// `is_at_rest`: nothing has been logged for a while.
+    /// `held` returns true while a backup reads the extents of earlier checkpoints, so that they are not freed yet.
+    /// `is_at_rest` returns true if nothing has been logged for a while.
     pub async fn write_checkpoint(
         &self,
         snapshot: ShardSnapshot,

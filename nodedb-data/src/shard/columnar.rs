@@ -89,12 +89,12 @@ impl Conversion {
         &self.rows
     }
 
-    /// The row ordinal at which the conversion began.
+    /// The ordinal (the shard's own row number) at which the columnar conversion began.
     pub fn first(&self) -> u64 {
         self.first
     }
 
-    /// The row ordinal at which the conversion continues.
+    /// The ordinal (the shard's own row number) at which the columnar conversion continues.
     pub fn next(&self) -> u64 {
         self.next
     }
@@ -129,7 +129,7 @@ impl Table {
         self.changes.borrow().next_block(snapshot, 0).is_some()
     }
 
-    /// The first ordinal of an id range.
+    /// Returns the first ordinal of an id range. Ordinals number the shard's own row ids from 0.
     pub fn first_ordinal(&self, id_range: u32) -> u64 {
         u64::from(id_range) * self.ids.borrow().share.ids_per_range()
     }
@@ -190,8 +190,8 @@ impl Table {
         named.is_some_and(|id| id <= last.get())
     }
 
-    /// Starts to convert rows of an id range into a row group. It covers all rows from the ordinal `from` on, or, if that
-    /// is `None`, the rows after the existing row groups.
+    /// Starts to convert rows of an id range into a columnar row group. The conversion begins at the ordinal (the shard's
+    /// own row number) `from`. If `from` is `None`, it begins after the existing row groups.
     pub fn begin_conversion(
         &self,
         id_range: u32,
@@ -336,7 +336,8 @@ impl Table {
         !self.is_dropped() && Arc::ptr_eq(&conversion.collection, &self.collection.borrow())
     }
 
-    /// Adds an encoded row group to the table and returns its number. Its rows are not live in it until they are admitted.
+    /// Adds an encoded row group to the table and returns its number. Its rows are not read from it until
+    /// [`Table::admit_some`] switches them over.
     pub fn put_row_group(&self, conversion: &Conversion, encoded: Encoder) -> u32 {
         assert!(
             self.is_convertible(conversion),
@@ -346,8 +347,9 @@ impl Table {
         columns.borrow_mut().put(conversion.id_range, encoded)
     }
 
-    /// Makes a new row group the home of a prefix of `rows`, except for rows that changed since they were copied. Returns
-    /// how many rows it has handled. Returns `None` if the row group was dropped because none of its rows is left.
+    /// Switches the first few of `rows` over to the new row group, so that they are read from there. Rows that changed
+    /// since they were copied stay where they are. Returns how many rows were handled, or `None` if the row group has been
+    /// dropped because it had no rows left.
     pub fn admit_some(
         &self,
         conversion: &Conversion,
@@ -416,7 +418,7 @@ impl Table {
         Ok(done)
     }
 
-    /// Drops the row groups of an id range that no row was admitted to.
+    /// Ends the columnar conversion of an id range, and drops the row groups that received no live rows.
     pub fn end_conversion(&self, id_range: u32) {
         if let Some(columns) = &self.columns {
             columns.borrow_mut().drop_empty(id_range);

@@ -59,7 +59,7 @@ pub struct RowEffect {
 }
 
 impl RowEffect {
-    /// Whether the before or after image is a stub, which means that it has out-of-line values.
+    /// Whether the row's before or after image has values that are stored out of line.
     pub fn is_large(&self) -> bool {
         is_stub(&self.after) || self.before.as_deref().is_some_and(is_stub)
     }
@@ -87,7 +87,7 @@ impl RowEffect {
 /// One piece of the out-of-line values of a before or after image, as the WAL stores it.
 pub struct Piece<'a> {
     pub is_before: bool,
-    /// Bytes of all pieces of the image.
+    /// The total size in bytes of all out-of-line pieces of the row image.
     pub total: usize,
     pub offset: usize,
     pub bytes: &'a [u8],

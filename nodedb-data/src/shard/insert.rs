@@ -17,7 +17,8 @@ use crate::store::buffer_pool::PageMiss;
 use crate::store::ids::IdRun;
 use crate::store::row_log::{Location, Version};
 
-/// The maximum number of rows in one run of bulk inserts (P2). A run also takes no more rows once it has `RUN_BYTES` bytes.
+/// The maximum number of rows that a bulk load applies together as one run (P2). A run also ends once it has `RUN_BYTES`
+/// bytes.
 pub const RUN_ROWS_MAX: u32 = 128;
 const RUN_BYTES: usize = 32 << 10;
 /// The maximum number of key index searches for one run of bulk inserts (P2). Keys that do not ascend need one search each.
@@ -78,7 +79,7 @@ impl Inserts {
         self.runs().flat_map(Run::rows)
     }
 
-    /// Copies of the rows, as effects.
+    /// Copies each row into a [`RowEffect`] that inserts it.
     pub fn effects(&self) -> impl Iterator<Item = RowEffect> {
         let effect = |(id, row): (_, LoadRow<'_>)| effect::insert(id, row.key, row.row).copied();
         self.rows().map(effect)
@@ -91,7 +92,7 @@ impl<'a> Run<'a> {
         self.ids.iter().zip(rows)
     }
 
-    /// A copy of the first row, as an effect.
+    /// Copies the first row into a [`RowEffect`] that inserts it.
     pub fn first_effect(self) -> RowEffect {
         let row = self.rows.get(self.from);
         effect::insert(self.ids.first(), row.key, row.row).copied()
@@ -117,8 +118,8 @@ pub struct Inserted {
 }
 
 impl Table {
-    /// Applies the first rows of a run to a table without indexes: at least one, or none after a
-    /// page miss.
+    /// Inserts the first few rows of `run`, a batch of bulk-loaded rows with consecutive ids. It inserts at least one row,
+    /// unless it returns a page miss. The table must have no indexes.
     pub fn try_insert(&self, run: Run<'_>, commit: Commit) -> Result<Inserted, PageMiss> {
         assert!(!self.is_indexed(), "indexes take one row at a time");
         let _whole = Critical;

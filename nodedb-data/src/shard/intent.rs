@@ -44,8 +44,8 @@ pub enum Phase {
     Planning,
     /// The change is in the WAL's open commit group with this commit timestamp, and will be applied.
     Logged(CommitTs),
-    /// The transaction's rows are logged or about to be, in phase one of two-phase commit. The timestamp is `None` until it
-    /// has voted.
+    /// The transaction is in phase one of two-phase commit, and its rows are logged or about to be. The timestamp is `None`
+    /// until the transaction has voted.
     Prepared(Option<CommitTs>),
     /// The transaction is known to commit at this timestamp, and its changes will be applied.
     Decided(CommitTs),
@@ -96,7 +96,7 @@ impl IntentOwner {
         }
     }
 
-    /// The timestamp that the owner's rows have or will have.
+    /// Returns the owner's commit timestamp while the owner is logged or decided. Returns `None` in all other phases.
     pub fn commit_ts(&self) -> Option<CommitTs> {
         match self.phase() {
             Phase::Logged(ts) | Phase::Decided(ts) => Some(ts),
@@ -122,7 +122,8 @@ impl IntentOwner {
     }
 }
 
-/// The owners of the not yet applied writes on which a writer has based its own changes.
+/// The statements and transactions that a writer depends on, because it has built on their writes before these were
+/// applied.
 #[derive(Default, Debug)]
 pub struct Dependencies(Vec<Rc<IntentOwner>>);
 
@@ -133,13 +134,14 @@ pub enum DependencyState {
     Applied,
     /// All writes that the writer depends on are logged, so records appended now follow them in the WAL.
     Logged,
-    /// A write that the writer depends on was aborted, or its outcome must be logged again. The writer's decision is no
-    /// longer valid.
+    /// A write that the writer depends on was aborted, or its outcome must be logged again. What the writer computed from
+    /// that write is no longer valid.
     Lost,
 }
 
 impl Dependencies {
-    /// Adds a dependency on the owner whose pending version of a row the writer has read. `None` adds nothing.
+    /// Records that the writer has read a pending row version of `owner`, and so depends on that owner. Does nothing for
+    /// `None`.
     pub fn add(&mut self, owner: Option<Rc<IntentOwner>>) {
         let Some(owner) = owner else { return };
         if !self.0.last().is_some_and(|last| Rc::ptr_eq(last, &owner)) {
@@ -181,8 +183,8 @@ pub struct IntentRow {
     pub birth: Option<CommitTs>,
     /// The new content of the row. `None` if the row is deleted, or ends up not being inserted.
     pub row: Option<Arc<[u8]>>,
-    /// Whether the row is locked exclusively even without being written, so that no other transaction may take any lock on
-    /// it.
+    /// Whether the row is locked exclusively, even if it is not written. No other transaction may then take any lock on the
+    /// row.
     pub is_whole: bool,
 }
 
@@ -229,7 +231,8 @@ pub enum KeyState {
     Own(IntentRow),
 }
 
-/// The effect that unapplied write intents on a key have for a reader at a snapshot.
+/// What a reader at a snapshot finds in a key's write intents that are not applied yet: nothing, a logged row version, or a
+/// reason to wait.
 pub enum PendingWrite {
     Nothing,
     /// The row after the last commit that the snapshot sees. That commit may not be durable yet.
@@ -241,7 +244,7 @@ pub enum PendingWrite {
 /// A row that the next writer may change.
 #[derive(Clone, Debug)]
 pub struct WritableRow {
-    /// `None`: there is no row.
+    /// The newest version of the row, or `None` if no row has the key.
     pub newest: Option<NewestVersion>,
     /// The intent owner that wrote this version, as long as the version is not applied.
     pub owner: Option<Rc<IntentOwner>>,

@@ -186,7 +186,8 @@ impl Loads {
         delaying.any(|load| load.keys.contains(key))
     }
 
-    /// Releases some of the keys that the owner has locked in statement `from` or later. Returns false if none were left.
+    /// Releases the next few key locks that the owner's bulk loads took in the statement `from` or later. Returns false if
+    /// no such locks were left.
     pub fn release_some(&mut self, owner: &Rc<IntentOwner>, from: CommandNumber) -> bool {
         let is_it = |load: &Load| load.command >= from && Rc::ptr_eq(&load.owner, owner);
         let Some(at) = self.0.iter().position(is_it) else {

@@ -175,7 +175,7 @@ pub struct Manifest {
 #[derive(Clone, PartialEq, Debug)]
 pub struct TableEntry {
     pub collection: Arc<Collection>,
-    /// The bytes of WAL that are retained for the table's change streams. `None` if it has no streams.
+    /// The amount of WAL, in bytes, to retain for the table's change streams. `None` if the table has no streams.
     pub emit: Option<NonZeroU64>,
     /// Whether the table was dropped and its rows still have to be freed.
     pub dropped: bool,
@@ -205,7 +205,7 @@ pub struct SetAsideMark {
 pub struct ColumnsEntry {
     pub heads: PageGroups,
     pub parts: PageGroups,
-    /// Number of the next page of `parts`.
+    /// The number that the next new page in `parts` gets.
     pub next: u32,
 }
 
@@ -467,7 +467,8 @@ pub fn as_previous(root: &mut [u8]) {
     root[12..16].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Returns the missing WAL segments at which the replay of these checkpoints would begin. It does not need the inventory.
+/// Returns the paths of the WAL segments that are missing although the replay of one of these checkpoints must start in
+/// them. The check does not use the data directory's file inventory.
 pub fn missing_for<'a>(
     roots: impl Iterator<Item = &'a Root>,
     chains: &[Chain],

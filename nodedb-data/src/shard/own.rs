@@ -153,9 +153,10 @@ fn push_step(steps: &mut Chunks<Step>, command: CommandNumber, key: Arc<[u8]>) {
     });
 }
 
-/// The result of rolling back one step of a transaction. It says how the row's write intent must change.
+/// The result of rolling back one entry in a transaction's list of locks and writes. It says how the row's write intent
+/// must change.
 pub enum Undone {
-    /// Nothing changes, because the step belongs to an earlier statement and is kept.
+    /// The write intent does not change. The lock or write was made by an earlier statement, which is not rolled back.
     Nothing,
     /// The transaction no longer locks the row with this key.
     Released(Arc<[u8]>),
@@ -249,8 +250,8 @@ impl OwnRows {
         Some(self.take_back(step.key, from, false))
     }
 
-    /// Rolls back the writes that the statement `from` and later statements made to the row of step `place`. The row stays
-    /// locked.
+    /// Rolls back the writes that the statement `from` and later statements made to one row. The row stays locked. `place`
+    /// is the position of the row's entry in the transaction's list of locks and writes.
     pub fn undo_at(&mut self, place: usize, from: CommandNumber) -> Option<(Undone, usize)> {
         let key = self.steps.iter_from(place).next()?.key.clone();
         Some(self.take_back(key, from, true))
@@ -273,7 +274,8 @@ impl OwnRows {
         self.steps.len()
     }
 
-    /// Returns the position of the first step that belongs to the statement `from` or a later one.
+    /// Searches the transaction's list of locks and writes for the first entry of the statement `from` or a later one, and
+    /// returns its position.
     pub fn steps_from(&self, from: CommandNumber) -> usize {
         self.steps.partition_point(|step| step.command_max < from)
     }
@@ -307,8 +309,8 @@ impl OwnRows {
         (Undone::Held(key, intent_row), dropped)
     }
 
-    /// Removes and returns the row of the next step, at the end of the transaction. Returns `Some(None)` if an earlier step
-    /// already returned that row, and `None` if no step is left.
+    /// Removes and returns the next locked row, in the order of the transaction's locks and writes. It is used when the
+    /// transaction ends. Returns `Some(None)` if that row was already returned, and `None` if nothing is left.
     #[allow(clippy::option_option)]
     pub fn take_next(&mut self) -> Option<Option<(Arc<[u8]>, OwnRow)>> {
         let Step { key, .. } = self.steps.pop_front().or_else(|| self.passed.pop())?;

@@ -49,14 +49,15 @@ pub struct PreparedAt {
     pub shard: ShardId,
     /// The LSN of the last Prepare record.
     pub lsn: Lsn,
-    /// Each frame with a Prepare record, in log order. On a follower that was restarted they span several chains.
+    /// The location of each WAL frame that has one of the Prepare records, in log order. On a follower that was restarted,
+    /// the frames may lie in several WAL chains.
     pub frames: Vec<(ChainId, Position)>,
 }
 
 impl PreparedAt {
-    /// Appends this location as the payload of a transaction's outcome record. For each chain it writes the LSN (8 bytes),
-    /// the chain's epoch (4) and core (2), the number of frames (2) and the position of each frame (8). Without frames it
-    /// writes only the LSN.
+    /// Encodes this location as the payload of a transaction's outcome record, and appends it to `out`. For each WAL chain
+    /// it writes the LSN (8 bytes), the chain's epoch (4) and core (2), the number of frames (2) and the position of each
+    /// frame (8). If there are no frames, it writes only the LSN.
     pub fn encode(&self, out: &mut Vec<u8>) {
         if self.frames.is_empty() {
             out.extend_from_slice(&self.lsn.0.to_le_bytes());

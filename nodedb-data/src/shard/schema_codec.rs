@@ -20,8 +20,8 @@ use nodedb_types::{
 
 use crate::fields::{Fields, malformed, put_text};
 
-/// A schema change as a shard's WAL records it. It describes the change that a `SchemaStep` asks for, without the work of
-/// an index build.
+/// A schema change as a shard's WAL records it. It describes the same change as a `SchemaStep`, but leaves out the work of
+/// building an index.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SchemaRecord {
     Collection(Arc<Collection>),
@@ -32,7 +32,8 @@ pub enum SchemaRecord {
     SetEmit(CollectionId, Option<NonZeroU64>),
 }
 
-/// Appends the payload of a step. Fails with 54000 if a text or a list is too long for its length field.
+/// Encodes a schema change as a WAL payload and appends it to `out`. Fails with 54000 if a text or a list is too long for
+/// its length field.
 pub fn encode_step(step: &SchemaRecord, out: &mut Vec<u8>) -> Result<()> {
     match step {
         SchemaRecord::Collection(collection) => {

@@ -17,8 +17,8 @@ pub(super) struct SetAside {
     pub mark: SetAsideMark,
     /// A record was skipped since the table's records were last copied out.
     is_copy_due: bool,
-    /// The original manifest entry, if the table could not be loaded and is empty in memory. Checkpoints write this entry
-    /// for the table.
+    /// The table's original entry in the checkpoint manifest. It is set if the table failed to load and is therefore empty
+    /// in memory. Later checkpoints write this entry again.
     pub unloaded: Option<Rc<TableEntry>>,
 }
 
@@ -29,7 +29,8 @@ pub fn is_of_table(failure: &Failure) -> bool {
 }
 
 impl SetAsideMark {
-    /// Creates the mark for a table that is set aside because of `failure` and has not skipped a record yet.
+    /// Creates the mark for a damaged table that is set aside because of `failure`. The mark says that no WAL record has
+    /// been skipped yet.
     pub fn new(failure: &Failure) -> SetAsideMark {
         SetAsideMark {
             why: failure.message().chars().take(REASON_CHARS_MAX).collect(),
@@ -59,8 +60,8 @@ impl Table {
         });
     }
 
-    /// Whether a committed record must be skipped because the table is set aside. If so, it notes that the record must be
-    /// copied out before the next checkpoint ends.
+    /// Whether a committed WAL record must be skipped because the table is set aside as damaged. If so, also notes that the
+    /// next checkpoint must save a copy of the record before it ends.
     pub fn skips_record(&self) -> bool {
         let mut state = self.set_aside.borrow_mut();
         if let Some(state) = &mut *state {
@@ -69,7 +70,8 @@ impl Table {
         state.is_some()
     }
 
-    /// Whether a record was skipped since the last call.
+    /// Whether this damaged table has skipped a WAL record since the last call. If so, the caller must save a copy of the
+    /// skipped records.
     pub fn take_copy_due(&self) -> bool {
         let mut state = self.set_aside.borrow_mut();
         state

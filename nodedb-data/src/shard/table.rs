@@ -55,7 +55,8 @@ impl TableIndex {
         self.method.borrow().check_valid()
     }
 
-    /// Fails with 54000 or the like for a row that the index cannot take.
+    /// Checks that the index can store an entry for the row. Fails if it cannot, for example with 54000 if a value is too
+    /// large.
     pub fn check_row(&self, row: &RowView<'_>) -> Result<()> {
         let method = self.method.borrow();
         let mut own = row
@@ -92,9 +93,10 @@ pub struct Table {
     pub shard: ShardId,
     pub id: CollectionId,
     pub(super) collection: RefCell<Arc<Collection>>,
-    /// An encoded row with the values that older rows have in the columns that were added after they were written.
+    /// The fill-in values of added columns, encoded as a row. A row that was written before a column was added takes that
+    /// column's value from here.
     pub(super) added: RefCell<Option<Arc<[u8]>>>,
-    /// The bytes of recent WAL that the table's change streams need to read back. If it is set, changes are logged with
+    /// The amount of recent WAL, in bytes, to retain for the table's change streams. If it is set, changes are logged with
     /// before images and emitted as events.
     pub emit: Cell<Option<NonZeroU64>>,
     /// The last `SchemaStep::Watch`: its sequence number, and whether live queries read the table.
@@ -104,7 +106,7 @@ pub struct Table {
     pub(super) pages: RefCell<PageStore>,
     pub(super) keys: RefCell<KeyIndex>,
     pub(super) locations: RefCell<LocationTable>,
-    /// The columnar storage, if the table's engine has one. It holds the rows that have no location in the row log.
+    /// The columnar storage, if the table's engine has one. It holds the rows that are not in the row log.
     pub(super) columns: Option<RefCell<Columns>>,
     pub(super) alive: RefCell<RowSet>,
     pub(super) changes: RefCell<Changes>,
@@ -122,9 +124,9 @@ pub struct Table {
     pub is_unmerged: Cell<bool>,
     /// The bytes that this table contributes to the core's `FixedMemory`.
     pub measured: Cell<usize>,
-    /// Test: updates of rows are left out of the indexes.
+    /// Fault injection for tests: if set, row updates are not applied to the indexes.
     pub loses_updates: Cell<bool>,
-    /// Test: indexes fail at updates.
+    /// Fault injection for tests: if set, the indexes fail when a row is updated.
     pub index_fault: Cell<Option<IndexFault>>,
 }
 
@@ -313,7 +315,8 @@ impl Table {
         })))
     }
 
-    /// Returns the state of a key as `writer` sees it. Instead of [`KeyState::Applied`], it returns the applied row.
+    /// Returns the state of a key as `writer` sees it. It never returns [`KeyState::Applied`]: if the key has no write
+    /// intent, it looks up the applied row and returns that.
     pub fn newest(&self, key: &[u8], writer: &Rc<IntentOwner>) -> Result<KeyState, PageMiss> {
         self.newest_by(key, writer, || self.surrogate_of(key))
     }
@@ -418,12 +421,13 @@ impl Table {
         }
     }
 
-    /// One step of [`Table::visible`], at a snapshot that was just checked.
+    /// Runs one step of [`Table::visible`]. The caller must just have checked that `snapshot` is not too old.
     ///
-    /// `at` is the version to begin with, none for the newest. After a page miss it is the version
-    /// to continue with, so a long version chain need not be in memory as a whole. It stays valid
-    /// as long as the snapshot does: versions older than an invisible one are not released earlier.
-    /// The newest version is looked up each time, because a tombstone that the snapshot sees may be
+    /// `at` is the row version to start at, or [`Location::NONE`] for the newest. After a page miss it holds the version to
+    /// resume at, so a long version chain need not be in memory all at once. That location stays valid as long as the
+    /// snapshot does, because the versions older than an invisible one are kept for the snapshot.
+    ///
+    /// The newest version is looked up again on each try. It may be a tombstone that the snapshot sees, which can be
     /// released during the wait.
     pub fn visible_from<T>(
         &self,
@@ -600,8 +604,8 @@ impl Table {
         }
     }
 
-    /// Replaces an index with an empty, unbuilt one. The index must have no readers. A running build continues without
-    /// effect.
+    /// Replaces an index with an empty, unbuilt one. The index must have no readers. If a build of the old index is
+    /// running, it continues but does not affect the new one.
     pub(super) fn reset_index(&self, id: IndexId) {
         for index in self.indexes.borrow_mut().iter_mut() {
             if index.definition.id == id {
@@ -651,14 +655,14 @@ impl Table {
         self.dropped.get()
     }
 
-    /// Memory of the indexes without the content of their pages, bytes.
+    /// The bytes of memory that the table's indexes use outside their pages.
     pub fn index_bytes(&self) -> usize {
         let indexes = self.indexes.borrow();
         indexes.iter().map(|i| i.method.borrow().bytes()).sum()
     }
 
-    /// The number of indexes added to the table since startup. A row that was checked at a lower count must be checked
-    /// again.
+    /// The number of indexes added to the table since startup. If it has grown since a row was checked against the indexes,
+    /// the row must be checked again.
     pub fn indexes_added(&self) -> u64 {
         self.indexes_added.get()
     }

@@ -115,7 +115,7 @@ pub trait PooledPage {
     /// Decodes the page from its bytes; false when they are invalid.
     fn fill(&self, bytes: &[u8]) -> bool;
 
-    /// Makes the page available to readers.
+    /// Makes the page available to readers, after it has been read from disk.
     fn admit(self: Rc<Self>);
 
     /// For fault injection: makes the next read of the page a page miss.
@@ -193,7 +193,7 @@ impl BufferPool {
         self.dirty.get() > self.limit() / 2
     }
 
-    /// Whether startup may read more pages of this kind before they are needed.
+    /// Whether the buffer pool has room to preload more pages of this kind at startup.
     pub fn has_room(&self, kind: PageKind) -> bool {
         !kind.is_evictable() || self.faults.is_none() && self.bytes() < self.limit()
     }
@@ -255,7 +255,8 @@ impl BufferPool {
         self.entries.set(self.entries.get() - 1);
     }
 
-    /// For fault injection: records the page as recently read, so that it stays readable, and expires the oldest such page.
+    /// For fault injection: adds the page to the short list of recently read pages, which can be read without a page miss.
+    /// If the list is full, its oldest page expires and misses on its next read.
     pub(super) fn note_recent(&self, page: &Rc<impl PooledPage + 'static>) {
         let Some(readable) = self.faults else {
             return;

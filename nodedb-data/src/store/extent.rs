@@ -39,15 +39,16 @@ pub struct Extent {
     pub block: u32,
     /// Bytes of the content, above 0.
     pub bytes: u32,
-    /// Blocks that a compressed extent takes (see [`super::compression`]); 0 for one that is stored
-    /// as it is.
+    /// The number of blocks that the extent takes if it is compressed (see [`super::compression`]), or 0 if it is not
+    /// compressed.
     pub compressed: u8,
     /// The CRC-32C of the stored bytes.
     pub crc: u32,
 }
 
 impl Extent {
-    /// Bytes of an encoded extent: block (4), bytes and compressed blocks (4), CRC-32C (4).
+    /// The size of an encoded extent in bytes: 4 for the first block, 4 for the fields `bytes` and `compressed` together,
+    /// and 4 for the CRC-32C.
     pub const ENCODED: usize = 12;
 
     pub fn blocks(self) -> u32 {
@@ -230,8 +231,8 @@ impl BlockAllocator {
         self.put_back(extent.block, extent.blocks());
     }
 
-    /// Takes the next run of free blocks at or after `from`, and returns its first block and its length. The last run is
-    /// the space after all extents that was used since startup and is free now.
+    /// Removes the next run of free blocks at or after `from` from the allocator, and returns its first block and its
+    /// length. The space behind the last extent counts as a final run, as far as it has been in use since startup.
     pub fn take_run(&mut self, from: u32) -> Option<(u32, u32)> {
         if let Some((&first, &len)) = self.free.range(from..).next() {
             self.free.remove(&first);

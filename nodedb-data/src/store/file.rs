@@ -230,7 +230,8 @@ impl StoreFile {
         file.read_roots().await
     }
 
-    /// Writes a root durably into the block of its sequence number.
+    /// Writes a checkpoint's root block and syncs it. `sequence` selects which of the file's two root blocks is
+    /// overwritten.
     pub async fn write_root(&self, sequence: u64, root: &[u8]) -> Result<(), IoError> {
         assert!(!self.is_unsynced.get(), "a root names what is durable");
         assert!(root.len() <= BLOCK_BYTES, "a root fits one block");
@@ -255,7 +256,7 @@ impl StoreFile {
         Ok(())
     }
 
-    /// Marks the extents of the loaded root as used. Fails when two overlap.
+    /// Marks the extents of the loaded checkpoint as in use. Fails if two of them overlap.
     pub fn occupy(&self, extents: Vec<Extent>) -> Result<()> {
         let map = BlockAllocator::around(extents);
         *self.blocks.borrow_mut() =
@@ -274,8 +275,8 @@ impl StoreFile {
         self.pending_free.take()
     }
 
-    /// Begins a write outside of a checkpoint. Takes the extents that earlier writes of this kind allocated and that are
-    /// unused now. No root refers to them, so they may be freed at once.
+    /// Starts a write of dirty pages between checkpoints. Takes and returns the extents that earlier such writes allocated
+    /// and that are unused now. No checkpoint refers to these extents, so the caller may free them at once.
     pub fn take_unnamed(&self) -> Vec<Extent> {
         let mut unnamed = self.unnamed.borrow_mut();
         let unnamed = unnamed.get_or_insert_default();
@@ -293,7 +294,7 @@ impl StoreFile {
         self.pending_free.put_back(extents);
     }
 
-    /// Frees extents that no durable root names any more.
+    /// Frees these extents for reuse. No durable checkpoint may still refer to them.
     pub fn free(&self, extents: &[Extent]) {
         self.freed.update(|freed| freed + bytes_of(extents));
         let mut blocks = self.blocks.borrow_mut();
@@ -304,8 +305,8 @@ impl StoreFile {
         unused.for_each(|&p| blocks.release(p));
     }
 
-    /// Returns the space of long free runs to the file system, if much more is free than after the last time. `is_at_rest`
-    /// says that no writes will reuse the space soon, which lowers the threshold.
+    /// Returns long runs of free blocks to the file system. It does so only if the free space has grown considerably since
+    /// it last did. `is_at_rest` says that no writes will reuse the space soon, which lowers the threshold.
     pub async fn give_back(&self, budget: &Budget, is_at_rest: bool) {
         let (end, free) = self.bytes();
         let free_before = self.given_back.get().min(free);
@@ -380,8 +381,8 @@ impl StoreFile {
     }
 }
 
-/// Writes extents, adjacent ones with one I/O. Pages are marked as stored only by
-/// [`ExtentWriter::flush`], so after a failure they are written again.
+/// Writes extents to a shard's file, and combines adjacent extents into one I/O. Only [`ExtentWriter::flush`] marks pages
+/// as stored, so after a failure the pages are written again.
 pub struct ExtentWriter<'a> {
     file: &'a StoreFile,
     budget: &'a Budget,
@@ -620,9 +621,9 @@ impl<'a> ExtentReader<'a> {
         self.seen.len()
     }
 
-    /// Protects the extents of a table or index that failed to load from being overwritten. It protects the extents read
-    /// after the first `count`, the page groups in `groups` with as many of their pages as can be found, and the extents in
-    /// `kept`.
+    /// Protects the extents of a table or index that failed to load, so that they are not overwritten. This covers the
+    /// extents in `kept` and all extents read since [`ExtentReader::count`] returned `count`. It also covers the page
+    /// groups in `groups`, and those of their pages that can be found.
     pub async fn keep(
         &mut self,
         count: usize,
@@ -647,8 +648,8 @@ impl<'a> ExtentReader<'a> {
         Ok(())
     }
 
-    /// Like [`ExtentReader::get_pages`], but for evictable pages that several tables share. It returns the extents of
-    /// damaged pages instead of failing. These pages are read on demand later, so only their readers fail.
+    /// Loads evictable pages that several tables share, like [`ExtentReader::get_pages`]. A damaged page does not fail the
+    /// load, and its extent is returned instead. Such a page is read again on demand, so only its readers fail.
     pub async fn get_shared_pages<L: Pageable>(
         &mut self,
         tables: &[(u32, Extent)],

@@ -18,8 +18,8 @@ use nodedb_types::{CommitTs, Surrogate};
 use super::row_log::Location;
 use crate::chunks::Chunks;
 
-/// The history entry of one applied row version. It names the superseded version and the tombstone, which are released once
-/// no older snapshot exists.
+/// The MVCC history entry for one applied write of a row. It records the row version that the write replaced, and the
+/// tombstone if the write was a delete. Both are released once no older snapshot exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The largest commit timestamp of this entry and all before it.
@@ -68,8 +68,8 @@ impl History {
         self.floor = floor;
     }
 
-    /// Adds the entry for an applied row version. If the version deleted its row, the history finds that row by its key
-    /// until the entry is removed.
+    /// Adds the history entry for an applied row version. If the version is a delete, the deleted row can be looked up by
+    /// its key until the entry is removed.
     pub fn push(
         &mut self,
         commit_ts: CommitTs,
@@ -122,12 +122,13 @@ impl History {
         self.bytes + self.entries.len() * size_of::<Entry>()
     }
 
-    /// The running maximum timestamp of the oldest entry. A forced trim would raise the floor to this value.
+    /// Returns the `running_max` timestamp of the oldest history entry. If that entry is released by force, this becomes
+    /// the oldest readable snapshot.
     pub fn oldest(&self) -> Option<CommitTs> {
         self.entries.front().map(|e| e.running_max)
     }
 
-    /// The running maximum of the oldest `count` entries.
+    /// Returns the largest commit timestamp up to and including the `count` oldest history entries.
     pub fn end_of(&self, count: usize) -> Option<CommitTs> {
         let last = self.entries.len().min(count).checked_sub(1)?;
         Some(self.entries[last].running_max)

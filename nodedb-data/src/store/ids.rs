@@ -79,7 +79,7 @@ impl ShardIds {
         }
     }
 
-    /// Ids in one id range. Their ordinals are consecutive.
+    /// The number of row ids in one id range. These ids have consecutive ordinals (the shard's own row numbers).
     pub fn ids_per_range(&self) -> u64 {
         u64::from(self.space.ids_per_range)
     }
@@ -92,7 +92,7 @@ impl ShardIds {
         )
     }
 
-    /// The number of ordinals of the shard. Ordinals number the shard's own ids from 0.
+    /// The number of row ids that the shard owns. The shard numbers them from 0, and these numbers are called ordinals.
     pub fn ordinals(&self) -> u64 {
         let (id_range_bits, shard_bits) = self.bits();
         u64::from(self.space.id_ranges >> shard_bits) << id_range_bits
@@ -103,7 +103,8 @@ impl ShardIds {
         self.ordinals() - u64::from(self.shard.0 == 0)
     }
 
-    /// Returns the row id of an ordinal. `None` for id 0, which is never used, and past the last ordinal.
+    /// Converts an ordinal (the shard's own row number) to its row id. Returns `None` if the ordinal is out of range, or if
+    /// it maps to id 0, which is never used.
     pub fn id(&self, ordinal: u64) -> Option<Surrogate> {
         let (id_range_bits, shard_bits) = self.bits();
         let id_range = ordinal >> id_range_bits << shard_bits | u64::from(self.shard.0);
@@ -112,7 +113,8 @@ impl ShardIds {
         id.and_then(Surrogate::new)
     }
 
-    /// The ordinal of an id; `None` for one that belongs to another shard or to no id range.
+    /// Converts a row id to its ordinal (the shard's own row number). Returns `None` if the id belongs to another shard or
+    /// to no id range.
     pub fn ordinal(&self, surrogate: Surrogate) -> Option<u64> {
         let (id, (id_range_bits, shard_bits)) = (surrogate.get(), self.bits());
         let id_range = id >> id_range_bits;
@@ -201,7 +203,8 @@ impl IdRun {
     }
 }
 
-/// Allocates the row ids of one collection on one shard, by moving a cursor through the ordinals.
+/// Allocates the row ids of one collection on one shard. It moves a cursor through the ordinals, which number the shard's
+/// own ids from 0.
 #[derive(Clone, Copy, Debug)]
 pub struct IdAllocator {
     pub share: ShardIds,
@@ -251,8 +254,8 @@ impl IdAllocator {
         self.end = self.end.max(whole.min(self.share.ordinals()));
     }
 
-    /// Returns the next ordinals to search for a free id, all in one chunk. `used` is the number of the shard's ids in use,
-    /// and must be below its capacity.
+    /// Returns the next range of ordinals (the shard's own row numbers) to search for a free row id. The range lies in one
+    /// chunk of the location table. `used` is the number of ids in use, and must be below the shard's capacity.
     pub fn candidates(&mut self, used: u64) -> Range<u64> {
         assert!(used < self.share.capacity(), "the caller refuses the row");
         if self.next >= self.end {
@@ -267,7 +270,8 @@ impl IdAllocator {
         self.next..self.end.min((self.next / chunk + 1) * chunk)
     }
 
-    /// Returns the ordinals that follow the last allocated ordinal within its chunk and its id range.
+    /// Returns the ordinals (the shard's own row numbers) directly after the last allocated one. The range does not extend
+    /// past the current id range or the current chunk of the location table.
     pub fn following(&self) -> Range<u64> {
         let together = u64::from(CHUNK_IDS).min(self.share.ids_per_range());
         self.next..self.end.min(self.next.next_multiple_of(together))

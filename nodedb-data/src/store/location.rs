@@ -24,7 +24,8 @@ const CHUNK: usize = CHUNK_IDS as usize;
 /// Locations that a chunk has memory for at first.
 const CHUNK_MIN: usize = 8;
 
-/// The locations of [`CHUNK_IDS`] ordinals, up to the last one that was set.
+/// One chunk of the location table, with the row locations of [`CHUNK_IDS`] consecutive ordinals (the shard's own row
+/// numbers). It stores them only up to the last one that was set.
 #[derive(Clone, Default)]
 pub struct Chunk {
     locations: Vec<Location>,
@@ -221,7 +222,8 @@ impl LocationTable {
         }
     }
 
-    /// Counts the consecutive unused ordinals at the start of `ordinals`. The range must lie in one chunk.
+    /// Counts the consecutive unused ordinals (the shard's own row numbers) at the start of `ordinals`. The range must lie
+    /// in one chunk of the location table.
     pub fn free_from(&self, ordinals: Range<u64>) -> u64 {
         debug_assert!(are_in_one_chunk(&ordinals), "only one chunk is searched");
         let Some(chunk) = self.chunks.peek(split(ordinals.start).0) else {
@@ -231,7 +233,8 @@ impl LocationTable {
         free.count() as u64
     }
 
-    /// Returns the first unused ordinal in `ordinals`. The range must lie in one chunk.
+    /// Returns the first unused ordinal (the shard's own row number) in `ordinals`. The range must lie in one chunk of the
+    /// location table.
     pub fn first_free(&self, ordinals: Range<u64>) -> Option<u64> {
         debug_assert!(are_in_one_chunk(&ordinals), "only one chunk is searched");
         let mut ordinals = ordinals;
@@ -245,7 +248,7 @@ impl LocationTable {
         ordinals.find(|&ordinal| chunk.get(split(ordinal).1).is_none())
     }
 
-    /// Counts the ordinals in the range whose ids are in use.
+    /// Counts the row ids in use within a range of ordinals (the shard's own row numbers).
     pub fn used_in(&self, ordinals: Range<u64>) -> u64 {
         let (mut used, mut from) = (0, ordinals.start);
         while from < ordinals.end {

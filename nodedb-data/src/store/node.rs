@@ -155,7 +155,7 @@ pub fn child(page: &Page, child_slot: usize) -> u32 {
     }
 }
 
-/// Puts a cell before `slot`; false when the page is full.
+/// Inserts a cell with a key and its value into a B+tree page, at position `slot`. Returns false if the page is full.
 pub fn insert(page: &mut Page, slot: usize, new_key: &[u8], new_value: u32) -> bool {
     let need = CELL_HEADER + new_key.len();
     let cells = count(page);

@@ -19,9 +19,9 @@ use std::rc::Rc;
 use super::buffer_pool::{BufferPool, PageKind, PageMiss, PageRead, PooledPage};
 use super::extent::{Extent, OwnedExtent, PendingFreeList};
 
-/// The number of pages in a group. The table of their entries fits into one block.
+/// The number of pages in a page group. It is small enough for the group's table of entries to fit into one disk block.
 pub const GROUP: usize = 512;
-/// Bytes of a page's entry in its group's table.
+/// The size in bytes of one page's entry in the on-disk table of its page group.
 pub const ENTRY_BYTES: usize = Extent::ENCODED + 4;
 
 const _: () = assert!(GROUP * ENTRY_BYTES <= super::extent::BLOCK_BYTES);
@@ -290,7 +290,8 @@ impl<L> Clone for PageEntry<L> {
 }
 
 impl<L> Group<L> {
-    /// Iterates over the group's entries up to its last page. Each is a page with its note, or `None` for a gap.
+    /// Iterates over the group's entries up to its last page. Each is a page with its note (a number set by the owning
+    /// structure), or `None` for a gap.
     pub fn entries(&self) -> impl Iterator<Item = Option<(&Rc<PageFrame<L>>, u32)>> {
         let last = self.entries.iter().rposition(Option::is_some);
         let used = &self.entries[..last.map_or(0, |l| l + 1)];
@@ -298,7 +299,7 @@ impl<L> Group<L> {
     }
 }
 
-/// Pages by number. A clone is a copy-on-write snapshot.
+/// A table that maps page numbers to pages. Cloning it takes a copy-on-write snapshot.
 pub struct PageTable<L> {
     groups: Vec<Option<Rc<Group<L>>>>,
     buffer_pool: Rc<BufferPool>,
@@ -315,7 +316,8 @@ impl<L> Clone for PageTable<L> {
     }
 }
 
-/// One loaded entry of a page group: the page and its note, or `None` if there is no page with that number.
+/// One loaded entry of a page group: the page and its note (a number set by the owning structure). It is `None` for an
+/// unused page number.
 pub type LoadedEntry<L> = Option<(Rc<PageFrame<L>>, u32)>;
 
 fn split(number: u32) -> (usize, usize) {
@@ -411,7 +413,7 @@ impl<L> PageTable<L> {
         }
     }
 
-    /// Sets the note of an existing page.
+    /// Sets the note of an existing page. The note is a number that the owning structure stores with the page.
     pub fn set_note(&mut self, number: u32, note: u32) {
         let entry = self.entry_mut(number).as_mut();
         entry.expect("a page in use exists").note = note;
@@ -442,7 +444,7 @@ impl<L: Pageable> PageTable<L> {
         })
     }
 
-    /// Inserts a new page with its note under `number`.
+    /// Inserts a new page under `number`. `note` is a number that the owning structure stores with the page.
     pub fn put(&mut self, number: u32, page: L, note: u32) {
         let frame = PageFrame::new(Some(page), None, &self.buffer_pool, self.kind);
         *self.entry_mut(number) = Some(PageEntry { frame, note });
@@ -485,7 +487,7 @@ impl<L: Pageable> PageTable<L> {
             .is_some_and(|entry| entry.frame.set_pinned(is_pinned))
     }
 
-    /// Updates the memory that the buffer pool counts for a page to the page's current size.
+    /// Updates the buffer pool's memory accounting after the size of a page has changed.
     pub fn recharge(&self, number: u32) {
         let entry = self.entry(number).expect("a page in use exists");
         let memory = entry.frame.peek().map(|page| page.memory());
@@ -526,7 +528,8 @@ impl<L: Pageable> PageTable<L> {
 pub mod tests {
     use super::*;
 
-    /// The size of a test page. Two such pages exceed the minimum that the buffer pool keeps under any limit.
+    /// The size of a test page, in bytes. Two such pages exceed the minimum amount that the buffer pool always keeps in
+    /// memory.
     pub const BYTES: usize = 600 << 10;
 
     impl Pageable for u32 {

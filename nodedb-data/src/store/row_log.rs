@@ -145,7 +145,7 @@ pub struct Version<'a> {
     pub shard: ShardId,
     /// The row was deleted at `commit_ts`; `row` is empty.
     pub deleted: bool,
-    /// Canonical key bytes.
+    /// The row's key, in its canonical byte encoding.
     pub key: &'a [u8],
     /// The row's values, encoded by `nodedb_types::row`.
     pub row: &'a [u8],
@@ -389,7 +389,8 @@ impl RowLog {
         }
     }
 
-    /// Appends a version and counts it as live, and as current unless it deletes its row.
+    /// Appends a row version and returns its location. The version counts as live. It also counts as the row's current
+    /// version, unless it is a tombstone.
     pub fn append(&mut self, version: &Version<'_>) -> Location {
         if is_stub(version.row) {
             return self.put_stub(version);
@@ -504,8 +505,8 @@ impl RowLog {
         self.release_bytes(segment_of(location), location.bytes());
     }
 
-    /// Supersedes and releases several current versions of one segment. `one` is the location of any of them, and `bytes`
-    /// is their total size.
+    /// Marks several current row versions of one segment as superseded, and releases them. `one` is the location of any of
+    /// them, and `bytes` is their total size.
     pub fn discard(&mut self, one: Location, bytes: usize) {
         self.add_current(segment_of(one), -(bytes as i64));
         self.release_bytes(segment_of(one), bytes);
@@ -517,7 +518,7 @@ impl RowLog {
         }
     }
 
-    /// The next segment that is worth compacting. Each is returned once.
+    /// Returns the number of the next segment that is worth compacting. Each segment is returned only once.
     pub fn take_sparse(&mut self) -> Option<u32> {
         self.fills.take_sparse(self.last())
     }
@@ -541,8 +542,8 @@ impl RowLog {
         }))
     }
 
-    /// Moves the newest version of an existing row to the end of the log, and returns its new location. Only the location
-    /// table may refer to the old location.
+    /// Moves the newest version of an existing row to the end of the row log, and returns its new location. Nothing except
+    /// the location table may still refer to the old location.
     pub fn relocate(&mut self, location: Location) -> Result<Location, PageMiss> {
         debug_assert!(!location.is_deletion(), "compaction moves only live rows");
         let bytes = self.read(location)?.0.to_vec();
@@ -551,7 +552,8 @@ impl RowLog {
         Ok(moved)
     }
 
-    /// Whether a location read from a checkpoint is plausible for this row log, which must have just been loaded.
+    /// Whether a location read from a checkpoint could be valid in this row log. Call it only right after the log was
+    /// loaded.
     pub fn could_hold(&self, location: Location) -> bool {
         let extent = location.segment().and_then(|n| self.segments.extent(n));
         let end = location.offset() + location.bytes();
@@ -563,7 +565,7 @@ impl RowLog {
         self.segments.extent(location.segment()?)
     }
 
-    /// Bytes of versions that were not released.
+    /// The total size in bytes of the row versions that have not been released.
     pub fn live_bytes(&self) -> usize {
         self.fills.live_bytes()
     }

@@ -12,14 +12,14 @@ use super::segment::{parse_segment_name, segment_name};
 use crate::inventory;
 use crate::io::{IoError, IoErrorKind, IoHandle, OpenMode};
 
-/// A WAL chain: the log that one core wrote during one run of the server. It has its segments and, once a newer chain has
-/// logged it, its end.
+/// A WAL chain: the log that one core wrote during one run of the server. The struct lists the chain's segments, and has
+/// its end position once a newer chain has recorded that.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Chain {
     pub id: ChainId,
     /// Numbers of the segments that exist, ascending.
     pub segments: Vec<u32>,
-    /// The final end of the chain. If it is `None`, the end must be found by reading the chain.
+    /// The position at which the WAL chain ends for good. If it is `None`, the end must be found by reading the chain.
     pub end: Option<Position>,
 }
 
@@ -71,9 +71,9 @@ pub async fn list_segments(
     Ok(segments)
 }
 
-/// Collects the end positions that newer chains have logged for older chains, including chains that are fully released.
+/// Collects the end positions that newer WAL chains have recorded for older chains, even for chains that have been removed.
 ///
-/// Fails with [`WalError::Corrupt`] if two chains log different ends for a third chain.
+/// Fails with [`WalError::Corrupt`] if two chains record different ends for a third chain.
 pub async fn all_logged_ends(
     io: &Rc<IoHandle>,
     dir: &Path,
@@ -148,10 +148,10 @@ pub fn epoch_after(names: &[String]) -> u32 {
 }
 
 impl Chain {
-    /// Returns the position at which to start reading the retained part of the chain.
+    /// Returns the position at which to start reading the retained part of the WAL chain.
     ///
-    /// Segment 0 is skipped if a gap follows it. It is then kept only because it logs the ends of older chains, and its
-    /// other records are no longer needed.
+    /// Segment 0 is skipped if the segments right after it were removed. In that case it is kept only for its record of
+    /// where older chains end.
     pub fn beginning(&self) -> Position {
         match self.segments[..] {
             [0, next, ..] if next > 1 => Position::new(next, 0),
@@ -180,8 +180,8 @@ impl Chain {
         Ok(used)
     }
 
-    /// Removes the segments that begin at or after the chain's end, which were never used or hold a torn tail. Returns how
-    /// many were removed. Call it only after every new chain has logged this end.
+    /// Removes the WAL segments that begin at or after the chain's end, and returns their number. Such segments are unused
+    /// or hold a torn write. Call it only after every new chain has recorded this end.
     pub async fn trim(&mut self, io: &IoHandle, dir: &Path) -> Result<usize, WalError> {
         let end = self
             .end
@@ -190,11 +190,11 @@ impl Chain {
             .await
     }
 
-    /// Removes the segments of an older chain that lie wholly before `position` and are no longer needed. A position past
-    /// the last segment removes all of them. Returns how many were removed.
+    /// Removes the segments of an older WAL chain that lie wholly before `position`, and returns their number. A position
+    /// past the last segment removes all of them.
     ///
-    /// The first segment logs the ends of earlier chains, and is kept while `names_ends` is true. So chains are released
-    /// oldest first.
+    /// The first segment is kept if `names_ends` is true, because it records where earlier chains end. So chains are
+    /// released oldest first.
     pub async fn release_before(
         &mut self,
         io: &IoHandle,
@@ -208,7 +208,7 @@ impl Chain {
         .await
     }
 
-    /// Removes the whole chain.
+    /// Removes all segments of the WAL chain.
     pub async fn release(&mut self, io: &IoHandle, dir: &Path) -> Result<usize, WalError> {
         self.remove(io, dir, |_| true).await
     }

@@ -60,12 +60,13 @@ const CHAIN_END_BYTES: usize = 16;
 
 const _: () = assert!(WAL_FRAME_BYTES_MAX.is_multiple_of(FRAME_ALIGNMENT));
 
-/// A place in a chain: a segment and a byte offset in it. Ordered as the chain is written.
+/// A position in a WAL chain: a segment number and a byte offset in that segment. Positions compare in the order of
+/// writing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Position(u64);
 
 impl Position {
-    /// Where a chain begins.
+    /// The position at which every WAL chain begins.
     pub const START: Position = Position(0);
 
     pub fn new(segment: u32, offset: u32) -> Position {
@@ -76,7 +77,7 @@ impl Position {
         (self.0 >> 32) as u32
     }
 
-    /// Bytes from the segment's beginning.
+    /// The offset from the start of the segment, in bytes.
     pub fn offset(self) -> u32 {
         self.0 as u32
     }
@@ -118,13 +119,13 @@ impl fmt::Display for ChainId {
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $code:literal,)*) => {
-        /// The kind of a WAL record. The core defines the payloads of all kinds except `ChainEnd`.
+        /// The kind of a WAL record. The WAL itself defines only the payload of `ChainEnd`; the core defines all others.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         #[repr(u8)]
         pub enum RecordKind { $($(#[$doc])* $name = $code,)* }
 
         impl RecordKind {
-            /// Every kind, in the order of the codes.
+            /// All record kinds, ordered by their numeric codes.
             pub const ALL: &'static [RecordKind] = &[$(RecordKind::$name,)*];
 
             pub fn code(self) -> u8 {
@@ -191,7 +192,7 @@ impl RecordHeader {
     }
 }
 
-/// A record to append, or one that was read.
+/// A WAL record, either to be appended or read from the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Record<'a> {
     pub header: RecordHeader,
@@ -278,7 +279,7 @@ pub fn decode_record(bytes: &[u8]) -> Option<(Record<'_>, usize)> {
     ))
 }
 
-/// Where an older chain ends.
+/// The payload of a WAL record that says where an older WAL chain ends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ChainEnd {
     pub chain: ChainId,
@@ -310,7 +311,7 @@ impl ChainEnd {
     }
 }
 
-/// A frame's header without magic, version and checksum.
+/// The fields of a WAL frame's header, except for the magic number, the format version and the checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FrameHeader {
     pub database: u64,
@@ -324,7 +325,7 @@ pub struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// Bytes of the frame with header and padding.
+    /// The size of the frame in bytes, including header and padding.
     pub fn frame_bytes(&self) -> usize {
         round_up(FRAME_HEADER_BYTES + self.payload_bytes as usize)
     }

@@ -2,7 +2,7 @@
 
 use super::codec::Position;
 
-/// The value that a statement passed to the WAL with its records, as proof that these records are durable.
+/// Proof that a statement's WAL records are durable. It wraps the value that the statement appended with those records.
 ///
 /// Only a finished flush creates a `Durable`. So code that requires one cannot apply, reply or emit events too early.
 #[derive(Debug)]

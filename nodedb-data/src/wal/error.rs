@@ -14,10 +14,10 @@ pub enum WalError {
     /// The disk is full. Records that were not yet durable are discarded, and later appends may succeed.
     #[error("no space for the log")]
     NoSpace,
-    /// The records of one statement do not fit a frame.
+    /// The records of one statement are too large for one WAL frame.
     #[error("the records of one statement take {bytes} bytes")]
     TooLarge { bytes: usize },
-    /// The open group is full: wait for [`super::Wal::room`] and append again.
+    /// The open commit group is full. Wait for [`super::Wal::room`] and append again.
     #[error("the log's open group is full")]
     Full,
     /// A write or sync failed. The log refuses all appends until the restart.
@@ -29,7 +29,7 @@ pub enum WalError {
     /// The log has the format version of another release.
     #[error("the log in {} has format version {found}; this program reads version {VERSION}", .dir.display())]
     OtherVersion { dir: PathBuf, found: u16 },
-    /// Bytes that were durable are no longer valid.
+    /// The WAL is corrupt: data that had been written durably is no longer valid.
     #[error("chain {chain} is damaged at {position}: {what}")]
     Corrupt {
         chain: ChainId,

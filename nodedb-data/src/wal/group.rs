@@ -8,8 +8,8 @@ use super::codec::{FRAME_HEADER_BYTES, FrameHeader, Record, frame_is_valid};
 use crate::io::buf::round_up;
 use crate::io::{AlignedBuf, IoHandle};
 
-/// The maximum bytes of frames that may wait for a flush. As many again may be in flight, so this bounds the memory of a
-/// core's WAL.
+/// The maximum total size in bytes of the WAL frames that wait for a flush. The flush in progress may hold the same amount
+/// again. Together they bound the memory of a core's WAL.
 pub(super) const GROUP_BYTES_MAX: usize = 4 << 20;
 /// Bytes of frames from which on a later flush would save nothing.
 const LARGE_BYTES: usize = 256 << 10;
@@ -18,10 +18,10 @@ const FRAME_BUFFER_BYTES: usize = 16 << 10;
 
 const _: () = assert!(GROUP_BYTES_MAX >= 2 * WAL_FRAME_BYTES_MAX);
 
-/// A frame under construction: room for the header, then records.
+/// A WAL frame under construction. Its buffer has space reserved for the header, followed by the records.
 pub(super) struct OpenFrame<T> {
     pub(super) buf: AlignedBuf,
-    /// The values of the statements that wait for this frame to become durable.
+    /// The values that statements appended with their records. They are handed back when this frame is durable.
     pub(super) values: Vec<T>,
     pub(super) records: u32,
     /// Bytes used, header included.
@@ -74,7 +74,7 @@ impl<T> OpenFrame<T> {
     }
 }
 
-/// The frames of the next flushes, oldest first.
+/// The open commit group: the WAL frames that are waiting to be flushed, oldest first.
 pub(super) struct Group<T> {
     frames: VecDeque<OpenFrame<T>>,
     bytes: usize,
@@ -152,7 +152,7 @@ impl<T> Group<T> {
         taken
     }
 
-    /// Discards the group's frames and returns the values that waited for them, in order.
+    /// Discards the group's frames. Returns the values that statements had appended with them, in order.
     pub(super) fn abandon(&mut self, io: &IoHandle) -> Vec<T> {
         self.bytes = 0;
         let mut values = Vec::new();

@@ -18,7 +18,7 @@ use crate::io::{AlignedBuf, FileId, IoError, IoErrorKind, IoHandle, OpenMode};
 /// Bytes read at a time; a longer frame is read whole.
 const WINDOW_BYTES: usize = 256 << 10;
 
-/// A valid frame.
+/// A WAL frame that was read and found to be valid.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Frame {
     header: FrameHeader,
@@ -155,7 +155,8 @@ impl ChainReader {
         self.finish().await
     }
 
-    /// Where the last frame ended; the chain's end after [`ChainReader::next`] has yielded None.
+    /// The position at which the last frame read ends. After [`ChainReader::next`] has returned `None`, this is the end of
+    /// the WAL chain.
     pub fn end(&self) -> Position {
         self.at
     }
@@ -165,8 +166,8 @@ impl ChainReader {
         self.finish().await.map(drop)
     }
 
-    /// Returns the frame at the current position, or else the first frame of the next segment if it continues from here.
-    /// Returns `None` if neither is valid, without deciding between end of chain and corruption.
+    /// Reads the next valid WAL frame, from the current position or else from the start of the next segment. Returns `None`
+    /// if there is none, which can mean either the end of the chain or corruption.
     pub(super) async fn next_valid(&mut self) -> Result<Option<Frame>, WalError> {
         let here = self.at;
         let mut found = self.frame_at(here).await?;

@@ -54,7 +54,7 @@ impl WalConfig {
         WAL_FRAME_BYTES_MAX.min(self.first_segment_bytes as usize)
     }
 
-    /// Length of segment number `segment`, bytes.
+    /// Returns the length in bytes of segment number `segment`.
     pub(super) fn segment_bytes(&self, segment: u32) -> u32 {
         let doublings = segment.min(31);
         let bytes = u64::from(self.first_segment_bytes) << doublings;
@@ -76,7 +76,7 @@ impl WalConfig {
         (u64::from(bytes) + left <= free).then_some(bytes)
     }
 
-    /// Makes segment number `segment`, above 0, ready for frames.
+    /// Creates WAL segment number `segment`, ready for frames to be written. The number must be above 0.
     pub(super) async fn prepare(&self, io: &IoHandle, segment: u32) -> Result<Prepared, IoError> {
         assert!(segment > 0, "the first segment has its own preparation");
         let free = io.free_space(&*self.dir).await?;
@@ -90,7 +90,7 @@ impl WalConfig {
         Ok(Prepared { file, bytes, free })
     }
 
-    /// Creates the chain's first segment. Unlike later segments, it need not leave any disk space free.
+    /// Creates the first segment of the WAL chain. Unlike later segments, it may use up all free disk space.
     pub(super) async fn prepare_first(&self, io: &IoHandle) -> Result<FileId, IoError> {
         self.make_segment(io, 0, self.first_segment_bytes).await
     }

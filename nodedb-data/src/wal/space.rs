@@ -168,8 +168,10 @@ impl<T> Wal<T> {
         self.changed.until(is_so).await;
     }
 
-    /// Retries the preparation of segments if the disk was full. Fails with [`WalError::NoSpace`] if it still is. If the
-    /// chain has not begun, the next flush begins it and reports its own failure.
+    /// Checks that there is disk space for new writes. If the disk was full, it tries again to prepare segments, and fails
+    /// with [`WalError::NoSpace`] if the disk is still full.
+    ///
+    /// If the WAL chain has not begun, the next flush begins it and reports any failure.
     pub async fn space(&self) -> Result<(), WalError> {
         {
             let state = &mut *self.state.borrow_mut();
@@ -200,8 +202,8 @@ impl<T> Wal<T> {
         self.state.borrow().free_bytes
     }
 
-    /// Waits for the next segment and makes it the current one. On a full disk it uses the spare segment, provided that
-    /// only transaction outcomes are waiting to be written.
+    /// Waits for the next WAL segment and makes it the current one. On a full disk it uses the spare segment, but only if
+    /// all waiting records are transaction outcomes.
     pub(super) async fn enter_next_segment(&self) -> Result<(), WalError> {
         {
             let state = &mut *self.state.borrow_mut();

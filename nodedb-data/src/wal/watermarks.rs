@@ -54,8 +54,8 @@ impl LogWatermarks {
         LogWatermarks::after_backup(cores, BTreeMap::new())
     }
 
-    /// Creates the watermarks of a node whose last backup has copied the chains of earlier starts up to the positions in
-    /// `older`.
+    /// Creates the WAL watermarks for a node that has a backup. For each WAL chain of an earlier server run, `older` says
+    /// how far the last backup has copied it.
     pub fn after_backup(cores: u16, older: BTreeMap<ChainId, Position>) -> LogWatermarks {
         LogWatermarks(Arc::new(Inner {
             backed_up: BackedUp {
@@ -74,8 +74,9 @@ impl LogWatermarks {
         }))
     }
 
-    /// The oldest position of any consumer, as the number of bytes that all cores had logged at that point. It is 0 if that
-    /// position is before this start, and `u64::MAX` if there is no consumer. The control plane writes it.
+    /// The position of the event consumer that is furthest behind, written by the control plane. It is measured in bytes
+    /// logged by all cores together. It is 0 for a position from before this server start, and `u64::MAX` if there is no
+    /// consumer.
     pub fn consumers_from(&self) -> &Arc<AtomicU64> {
         &self.0.consumers_from
     }
@@ -93,8 +94,8 @@ impl LogWatermarks {
         self.is_all(&self.0.recovered)
     }
 
-    /// Records that a core has checkpointed all its shards with references to its current WAL chain. Each core calls it
-    /// once.
+    /// Records that a core has checkpointed all its shards, and that these checkpoints refer to its current WAL chain. Each
+    /// core calls it once.
     pub fn note_checkpointed(&self) {
         self.0.checkpointed.fetch_add(1, Ordering::AcqRel);
     }
@@ -130,8 +131,8 @@ impl LogWatermarks {
         is_there.then_some(Position::from_bits(end))
     }
 
-    /// Returns the position up to which the last backup has copied a chain of an earlier start. `None` if no backup needs
-    /// any of that chain.
+    /// Returns how far the last backup has copied a WAL chain of an earlier server run. `None` if no backup needs any of
+    /// that chain.
     pub fn backed_up_of_older(&self, chain: ChainId) -> Option<Position> {
         let backed_up = &self.0.backed_up;
         let last = backed_up.older.keys().next_back()?.epoch;

@@ -46,7 +46,7 @@ pub struct Wal<T> {
     pub(super) state: RefCell<State<T>>,
     /// Notified when there is something to flush.
     pub(super) appended: Signal,
-    /// Notified when there is room again, when a segment is wanted or ready, and at the end.
+    /// Notified when the commit group has room again, when a segment is requested or ready, and when the WAL ends.
     pub(super) changed: Signal,
     flushing: Cell<bool>,
 }
@@ -72,7 +72,7 @@ pub(super) struct State<T> {
     pub(super) is_full: bool,
     /// Free space when a segment was last prepared.
     pub(super) free_bytes: u64,
-    /// Lengths of the segments with frames that have not been released.
+    /// The length of each WAL segment that holds frames and has not been released, by segment number.
     pub(super) segments: BTreeMap<u32, u32>,
     /// The first segment names ends of older chains that still exist.
     holds_ends: bool,
@@ -84,20 +84,20 @@ pub(super) struct State<T> {
 }
 
 impl<T> State<T> {
-    /// The segment in use; there is one from the chain's beginning on.
+    /// Returns the WAL segment being written. Panics if the chain has not begun yet.
     pub(super) fn current(&self) -> Segment {
         self.current.expect("the chain has a segment")
     }
 }
 
-/// Counters since the chain began.
+/// Statistics of a core's WAL, counted since its current chain began.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct WalStats {
     /// The number of commit groups that were written and synced.
     pub flushes: u64,
     pub frames: u64,
     pub records: u64,
-    /// Bytes of frames with their padding.
+    /// The total size in bytes of the frames written, including padding.
     pub bytes: u64,
 }
 
@@ -108,7 +108,7 @@ pub struct Refused<T> {
     pub value: T,
 }
 
-/// A flush that failed. Nothing in `abandoned` is durable as far as the log knows.
+/// A WAL flush that failed. The appends in `abandoned` are not known to be durable.
 #[derive(Debug)]
 pub struct FlushFailed<T> {
     /// The cause of the failure.
@@ -117,13 +117,14 @@ pub struct FlushFailed<T> {
     /// durable frame, and the abandoned LSNs and timestamps are free again. After [`WalError::Failed`], the outcome is
     /// unknown and the log refuses all appends.
     pub error: WalError,
-    /// The values of the appends that were in the failed flush or came after it, in log order.
+    /// The values passed with the abandoned appends, in log order. These are the appends of the failed flush and all later
+    /// ones.
     pub abandoned: Vec<T>,
 }
 
 impl<T> Wal<T> {
-    /// Begins a WAL chain: creates its first segment and durably logs the ends of older chains. If the disk is full, the
-    /// first flush that finds space does this instead; see [`Wal::begun`].
+    /// Begins a WAL chain: creates its first segment and durably records where older chains end. If the disk is full, this
+    /// is postponed to the first flush that finds space; see [`Wal::begun`].
     pub async fn create(
         io: Rc<IoHandle>,
         config: WalConfig,
@@ -258,7 +259,7 @@ impl<T> Wal<T> {
         }
     }
 
-    /// Waits until the flush should not be put off any longer: after [`Wal::hurry`], or when the group is large.
+    /// Waits until a flush is due: [`Wal::hurry`] was called, the commit group is large, or the WAL has failed.
     pub async fn due(&self) {
         let is_due = || {
             let state = self.state.borrow();
@@ -282,7 +283,7 @@ impl<T> Wal<T> {
         result
     }
 
-    /// Begins the chain if there is space for it now. Called by the task that flushes.
+    /// Begins the WAL chain if there is now disk space for its first segment. The task that flushes calls it.
     pub async fn try_begin(&self) {
         assert!(
             !self.flushing.replace(true),
@@ -296,7 +297,8 @@ impl<T> Wal<T> {
         self.changed.notify();
     }
 
-    /// Whether the core is idle and should call [`Wal::seal`]. That is needed once after the last write.
+    /// Whether the WAL is idle and its durable end has yet to be recorded by [`Wal::seal`]. That is needed once after the
+    /// last write.
     pub fn needs_seal(&self) -> bool {
         let state = self.state.borrow();
         if state.sealed || state.failure.is_some() {
@@ -308,8 +310,8 @@ impl<T> Wal<T> {
         is_idle && (has_room || !state.is_full)
     }
 
-    /// Writes a frame that records the durable end of the log, if [`Wal::needs_seal`]. This is a flush: only the flushing
-    /// task may call it, and it also returns the values appended in the meantime.
+    /// Writes a frame that records the durable end of the WAL, if [`Wal::needs_seal`] is true. It works like a flush: only
+    /// the flushing task may call it, and it returns the values of any appends that became durable with it.
     pub async fn seal(&self) -> Result<Vec<Durable<T>>, FlushFailed<T>> {
         if !self.needs_seal() {
             return Ok(Vec::new());
@@ -352,7 +354,7 @@ impl<T> Wal<T> {
         self.state.borrow().failure
     }
 
-    /// The end of the durable part of the log. Replay starts here after a checkpoint that covers all of that part.
+    /// The position up to which the WAL is durable. If a checkpoint covers everything before it, replay starts here.
     pub fn durable_end(&self) -> Position {
         self.state.borrow().durable
     }
@@ -371,7 +373,7 @@ impl<T> Wal<T> {
         self.state.borrow().stats
     }
 
-    /// Bytes of segments that exist, prepared ones included.
+    /// The total size in bytes of the existing WAL segments, including those prepared in advance.
     pub fn bytes_live(&self) -> u64 {
         let state = self.state.borrow();
         let ready = match state.next {

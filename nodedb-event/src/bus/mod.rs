@@ -26,7 +26,7 @@ pub use window::Window;
 /// Bytes of a change beside its key and images, in memory.
 const EVENT_OVERHEAD: usize = 128;
 
-/// The memory limits of the event bus, in bytes of events in their stored form.
+/// The memory limits of the event bus. They are in bytes, and count events at their stored size.
 #[derive(Clone, Copy, Debug)]
 pub struct BusLimits {
     pub window_bytes: usize,
@@ -49,7 +49,7 @@ pub enum Next {
     Window(Vec<Arc<EventBatch>>, EventPosition),
     /// The events must be read from the WAL, up to but excluding the commit `before`.
     Log { before: CommitTs },
-    /// No events from the reader's position on are final yet, so the reader must wait.
+    /// The reader must wait, because no events at or after its position are final yet.
     Wait,
 }
 
@@ -200,7 +200,7 @@ pub fn position(batch: &EventBatch) -> EventPosition {
     }
 }
 
-/// Bytes that a batch keeps in memory.
+/// Returns the memory that a batch of events uses, in bytes.
 pub fn batch_bytes(batch: &EventBatch) -> usize {
     let image = |image: &Option<Arc<[u8]>>| image.as_ref().map_or(0, |i| i.len());
     let event = |e: &nodedb_bridge::event::WriteEvent| {

@@ -67,10 +67,11 @@ impl Window {
         self.batches.range(at..).map(|batch| &**batch)
     }
 
-    /// Returns about `bytes_max` bytes of batches that change `collection`, from the position `from` on and below the
-    /// commit `before`. Also returns the position at which to continue, or `None` if there are no more batches.
+    /// Reads the event batches that change `collection`, from the position `from` up to but excluding the commit `before`.
+    /// It stops after about `bytes_max` bytes. Also returns the position at which to continue, or `None` if there are no
+    /// more batches.
     ///
-    /// That position is never between two parts of a batch, because the reader may continue in the WAL, which numbers parts
+    /// That position never lies between two parts of one batch. The reader may continue in the WAL, which numbers the parts
     /// differently.
     pub fn read(
         &self,

@@ -114,7 +114,8 @@ impl Index {
         }
     }
 
-    /// Indexes a watch by the clause that it shares with the fewest other watches. On a tie, the first such clause is used.
+    /// Adds a watch (a live query's subscription to a table) to the index. Only one of its clauses is indexed: the first of
+    /// those that the fewest other watches share.
     pub(super) fn insert(&mut self, watch: u64, clauses: Vec<Clause>) {
         let crowd = |clause: &Clause| clause.iter().map(|term| self.crowd(term)).max();
         let Some(clause) = clauses.into_iter().map(disjoint).min_by_key(crowd) else {
@@ -156,7 +157,7 @@ impl Index {
         }
     }
 
-    /// Returns the ids of the watches that a stored row may affect, in ascending order.
+    /// Returns the ids of the watches (live query subscriptions) that a stored row may affect, in ascending order.
     pub(super) fn concerned(&self, row: &[u8]) -> Vec<u64> {
         let mut found = Vec::from_iter(self.unindexed.iter().copied());
         for regions in &self.dimensions {

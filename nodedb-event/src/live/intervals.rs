@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The level of an interval's node, one of its ends, and its owner.
 type Entry = (u32, u128, u64);
 
-/// A set of intervals that finds the intervals containing a point. The intervals of one owner must not repeat or overlap.
+/// An interval tree, which finds the intervals that contain a point. Each interval has an owner id. Intervals with the same
+/// owner must not repeat or overlap.
 #[derive(Default)]
 pub(super) struct Intervals {
     by_low: BTreeSet<Entry>,

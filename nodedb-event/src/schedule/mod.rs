@@ -27,7 +27,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 pub use task::SchedulerHandle;
 
-/// The pause between the end of one run and the start of the next.
+/// How often a background job runs, expressed as the pause between the end of one run and the start of the next.
 #[derive(Clone, Copy, Debug)]
 pub struct Cadence {
     pause_min: Duration,
@@ -36,7 +36,7 @@ pub struct Cadence {
 }
 
 impl Cadence {
-    /// A fixed pause.
+    /// Creates a cadence with a fixed pause between the runs of a job.
     pub fn pausing(pause: Duration) -> Cadence {
         Cadence {
             pause_min: pause,
@@ -59,7 +59,7 @@ impl Cadence {
     }
 }
 
-/// Submits each entry of a list when it is due. It is stopped until [`Scheduler::start`] is called.
+/// Submits background jobs when they are due. It does nothing until [`Scheduler::start`] is called.
 pub struct Scheduler {
     time: Arc<dyn TimeSource>,
     control: Arc<dyn Submit>,
@@ -102,7 +102,7 @@ impl Scheduler {
         }
     }
 
-    /// Makes every entry due, unless the scheduler is started already.
+    /// Starts the scheduler and makes every job due at once. Does nothing if it is already started.
     pub fn start(&mut self) {
         if self.is_stopped() {
             self.stop = Arc::default();
@@ -115,13 +115,13 @@ impl Scheduler {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    /// Whether no run was in progress at the last poll.
+    /// Whether no job was running when the scheduler was last polled.
     pub fn is_idle(&self) -> bool {
         self.entries.iter().all(|entry| entry.run.is_none())
     }
 
-    /// Collects the runs that have ended and submits what is due. Returns the time until the next entry is due, if
-    /// any is waiting. The end of a run wakes `cx`.
+    /// Collects the jobs that have finished and submits those that are due. Returns the time until the next job is due, if
+    /// any is waiting. `cx` is woken when a job finishes.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Option<Duration> {
         let (now_ns, is_stopped) = (self.time.monotonic_ns(), self.is_stopped());
         for entry in &mut self.entries {

@@ -32,7 +32,7 @@ use crate::log::LogPermit;
 use crate::shared::Shared;
 use render::{Piece, Render};
 
-/// Serves one read until it ends, fails, or its reader goes away.
+/// Serves one read of a change stream, until the read ends or fails, or the reader goes away.
 pub async fn serve(
     shared: Rc<Shared>,
     request: StreamRequest,

@@ -10,7 +10,7 @@ use nodedb_bridge::port::{StreamEvent, TableVersion};
 use nodedb_types::row::RowView;
 use nodedb_types::{ActorId, DataType, Failure, Result, SqlState, Value, budget, json, key};
 
-/// Returns the stream event that announces a new version of a table, if the version has one.
+/// Returns the change stream event that announces a new version of a table. `None` if this version is not announced.
 pub fn table_event(version: &TableVersion) -> Option<StreamEvent> {
     Some(StreamEvent {
         commit_ts: version.since,
@@ -74,7 +74,7 @@ impl Piece {
     }
 }
 
-/// Turns changes of one version of a table into rows of a stream.
+/// Renders the changes of one table version as rows of a change stream.
 pub struct Render {
     names: Vec<String>,
     /// What the names and their punctuation add to the text of a row.

@@ -11,8 +11,8 @@ use super::Analyzed;
 
 pub(super) type Members = Map<String, Json>;
 
-/// Builds the JSON document of a plan. `nodes` are in the order of the text output, each with its depth. All roots but the
-/// last run before the last one, and become its first children.
+/// Builds the JSON document of a plan. `nodes` are in the order of the text output, each with its depth. If there are
+/// several roots, the last is the main plan, and the others, which run before it, become its first children.
 pub(super) fn document(nodes: Vec<(usize, Members)>, analyzed: Option<&Analyzed>) -> Json {
     // From the last node to the first, so that all children of a node are finished before it.
     let mut finished: Vec<(usize, Json)> = Vec::new();
@@ -54,7 +54,7 @@ pub(super) fn set(of: &SetExpr) -> Json {
     }
 }
 
-/// Adds the measurements of one source of a set query to its JSON object.
+/// Adds the `EXPLAIN ANALYZE` measurements of one source (a predicate of a set query) to the source's JSON object.
 pub(super) fn measured(source: &mut Json, report: &SourceReport) {
     source["Step"] = report.step.into();
     source["Rows"] = report.rows.into();
@@ -63,8 +63,8 @@ pub(super) fn measured(source: &mut Json, report: &SourceReport) {
     source["CPU Time"] = milliseconds(report.cpu_ns);
 }
 
-/// Adds the statistics of the cores to the JSON node of a scan. `cores` has each core's summed report and its number of
-/// runs.
+/// Adds per-core statistics to a scan's node in the JSON output of `EXPLAIN`. For each core, `cores` has the totals over
+/// all executions of the scan, and the number of executions.
 pub(super) fn cores(node: &mut Members, cores: &BTreeMap<u16, (ScanReport, usize)>) {
     let source = |(report, number): (&SourceReport, usize)| {
         let mut source = json!({ "Source": number });

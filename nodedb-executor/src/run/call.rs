@@ -59,8 +59,8 @@ impl Routines for Port {
     }
 }
 
-/// Creates an operator that filters rows and computes columns with expressions that call routines. It is like
-/// [`super::cell::compute`], but only for cells in the plain form.
+/// Creates an operator that filters rows and computes columns, using expressions that call routines. Unlike
+/// [`super::cell::compute`], it supports only columns with `Form::Plain`.
 pub(super) fn compute(input: Input, computed: Computed, schema: SchemaRef) -> Input {
     let cells = computed
         .cells

@@ -23,9 +23,11 @@ use super::operator::{Input, operator};
 pub(super) enum Form {
     /// The value is left unchanged.
     Plain,
-    /// The value keeps its type, but equal values get equal bits. It is used for grouping keys that are also output.
+    /// The value is normalized, so that equal values have equal bits. Its type stays the same. This is used for grouping
+    /// keys that are also output.
     Canonical,
-    /// Equal values get equal bits, and the bits sort in SQL order. It is used for grouping, sorting and matching.
+    /// The value is converted to a sort key: equal values have equal bits, and the bits sort in SQL order. This is used for
+    /// grouping, sorting and matching.
     Key,
     /// A float is converted to an integer with the same sort order. `OfRank` converts it back.
     Rank,
@@ -34,7 +36,7 @@ pub(super) enum Form {
     As(DataType),
 }
 
-/// A computed column: an expression and the form in which its values are produced.
+/// A computed column: an expression, and the conversion that is applied to its results.
 #[derive(Clone, Debug)]
 pub(super) struct Cell {
     pub expr: Expr,

@@ -192,7 +192,7 @@ impl Collected {
         self.bytes
     }
 
-    /// Adds the values of rows that come later.
+    /// Appends the values collected in `later`, whose rows come after those of this state.
     pub(super) fn append(&mut self, later: &Collected) {
         self.rows.extend(later.rows.iter().cloned());
         self.bytes += later.bytes;

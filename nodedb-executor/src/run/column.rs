@@ -89,7 +89,7 @@ impl Column {
         })
     }
 
-    /// Creates a column from an array that is already in the key form of [`super::key::of`].
+    /// Creates a column from an array that [`super::key::of`] has already converted to comparison keys.
     pub(super) fn of_keys(array: &ArrayRef, data_type: DataType) -> Result<Column> {
         match data_type {
             DataType::Interval => Ok(Column::Wide(
@@ -194,7 +194,7 @@ impl Column {
         }
     }
 
-    /// The order of two values of `data_type`.
+    /// Compares the value at `row` with the value of `other` at `other_row`. Both have the type `data_type`.
     pub(super) fn order(
         &self,
         row: usize,

@@ -10,7 +10,8 @@ use nodedb_types::{DataType, Value};
 
 type Constants = Vec<(ColumnId, Expr)>;
 
-/// Folds what projections compute from JSON constants, and moves the results above the next limit.
+/// Moves JSON constants in a plan above the next `LIMIT`, so that they are not copied for rows that are discarded.
+/// Projections that compute from such constants are folded first.
 pub(super) fn lift(rel: &mut Rel) {
     for input in rel.inputs_mut() {
         lift(input);

@@ -13,8 +13,8 @@ use arrow::array::RecordBatch;
 use datafusion_common::Result;
 use futures::{FutureExt, Stream, stream};
 
-/// The work budget of one poll, in units of about 10 ns, which makes 0.5 ms. The last step may exceed it by the same
-/// amount.
+/// The work budget of one poll, in units of about 10 ns (0.5 ms in total). The last step of a poll may overrun the budget
+/// by up to another 0.5 ms.
 pub(super) const WORK_PER_POLL: usize = 50_000;
 
 #[cfg(test)]
@@ -22,7 +22,7 @@ thread_local! {
     static MOST_WORK: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
-/// The most work that a poll did on this thread since the last call.
+/// Returns the largest amount of work that a single poll has done on this thread, and resets that maximum.
 #[cfg(test)]
 pub(super) fn most_work() -> usize {
     MOST_WORK.take()
@@ -42,7 +42,7 @@ impl Emitter {
         end_poll(false).await;
     }
 
-    /// Reports a step of work of about `units` times 10 ns.
+    /// Records `units` of work, of about 10 ns each, and yields if the poll's budget is used up.
     pub(super) async fn worked(&self, units: usize) {
         let work = self.work.load(Ordering::Relaxed).saturating_add(units);
         #[cfg(test)]

@@ -75,7 +75,7 @@ pub(super) fn output(at: usize, data_type: DataType) -> Expr {
 /// The grouping keys, which refer to the input's columns by position.
 pub(super) struct Keys {
     pub keys: Vec<Expr>,
-    /// Positions of keys per grouping set; `None` for plain GROUP BY.
+    /// For each grouping set, the positions of its keys. `None` for a plain `GROUP BY`.
     pub sets: Option<Vec<Vec<usize>>>,
 }
 
@@ -84,11 +84,11 @@ pub(super) struct Prepared {
     /// The columns that are computed before the aggregation: the keys, then the arguments and filters.
     pub cells: Cells,
     pub groups: Vec<(Arc<dyn PhysicalExpr>, String)>,
-    /// The aggregate functions: one for each call, then a first-value aggregate for each key whose grouping form cannot be
-    /// output.
+    /// The aggregate functions, one for each call. They are followed by a first-value aggregate for each key that is
+    /// converted for grouping, to recover the key's original value.
     pub functions: Vec<Arc<AggregateFunctionExpr>>,
     pub filters: Vec<Option<Arc<dyn PhysicalExpr>>>,
-    /// For each key, whether the form in which it is grouped can be output directly.
+    /// For each grouping key, whether the grouped value can be output directly, without recovering the original value.
     pub shown: Vec<bool>,
 }
 
@@ -140,7 +140,7 @@ impl Prepared {
     }
 }
 
-/// Returns the form into which a key of this type is converted for grouping.
+/// Returns the conversion that a key of this type needs for grouping.
 pub(super) fn key_form(data_type: DataType) -> Form {
     match is_its_key(data_type) {
         true => Form::Plain,
@@ -202,8 +202,11 @@ pub(super) fn group(input: Input, keys: Keys, calls: &[AggregateCall]) -> Result
     })
 }
 
-/// Converts the output of the aggregation to the keys and call results in their SQL types. In that output, the calls start
-/// at `first_call`. They are followed by the first values of the keys that are not `shown`.
+/// Creates the operator that converts the raw output of an aggregation to the keys and aggregate results in their SQL
+/// types.
+///
+/// In `grouped`, the aggregate results start at column `first_call`. After them comes the original value of each key for
+/// which `shown` is false.
 pub(super) fn results(
     grouped: Input,
     keys: &[DataType],
@@ -244,7 +247,8 @@ pub(super) fn results(
     )
 }
 
-/// Passes on the rows of a grouping. If there was nothing to group, it emits one row for each empty grouping set instead.
+/// Creates an operator that passes on the rows of an aggregation. If there are none, it emits one row of totals for each
+/// empty grouping set, `()`.
 pub(super) fn or_totals(
     grouped: Input,
     rows: usize,

@@ -57,8 +57,8 @@ impl KeyFilter {
         }
     }
 
-    /// Creates the runtime filters for `side` of a join. Each comes with the column that supplies its keys, from the side
-    /// that is read first.
+    /// Creates the runtime filters for the input `side` of a join. Their keys come from `first`, the input that is read
+    /// first. Each filter is returned with the column of `first` that supplies its keys.
     pub(super) fn of_join(
         side: &Rel,
         (first, rows): (&Rel, f64),
@@ -77,12 +77,12 @@ impl KeyFilter {
         pairs.filter_map(filter).collect()
     }
 
-    /// Whether a scan has taken the filter.
+    /// Whether a scan uses this runtime filter.
     pub(super) fn is_used(&self) -> bool {
         Arc::strong_count(&self.keys) > 1
     }
 
-    /// Whether the filter can be pushed down to a scan in `rel` that can look up its keys.
+    /// Whether the runtime filter can be pushed down to a scan in `rel` that can look up rows by the filter's keys.
     pub(super) fn is_looked_up_in(&self, rel: &Rel) -> bool {
         if let Rel::Scan(scan) = rel {
             return self.lookup(scan).is_some();
@@ -253,7 +253,8 @@ struct Reached {
 }
 
 impl ScanFilters {
-    /// Selects the filters that are usable by the scan below a chain of filter and projection operators.
+    /// Pushes `filters` down through the filter and projection operators of `rel` to its scan. Keeps the runtime filters
+    /// that the scan can use.
     pub(super) fn new(graph: &Graph, rel: &Rel, filters: &[KeyFilter]) -> ScanFilters {
         match (rel, &rel.inputs()[..]) {
             _ if filters.is_empty() => ScanFilters::default(),

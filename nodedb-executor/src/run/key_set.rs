@@ -103,8 +103,8 @@ impl JoinKeys {
         self.bitmap.get_or_init(|| make().map(Arc::new)).clone()
     }
 
-    /// Converts the keys to sorted keys of the column type `of`, for an index lookup. Returns `None` if the two types are
-    /// not compared as `of`.
+    /// Converts the join keys to sorted keys for an index lookup on a column of the type `of`. Returns `None` if a key
+    /// cannot be compared as that type.
     pub(super) fn sorted(&self, of: DataType) -> Result<Option<SortedKeys>> {
         if is_integer(of)
             && let Some(integers) = self.integers()
@@ -128,7 +128,8 @@ pub(super) struct KeySet {
     factor: u64,
     shift: u32,
     words: Vec<u64>,
-    /// The approximate fraction of the integers between the least and the largest key that are keys.
+    /// How densely the keys fill their range: the approximate fraction of the integers from the smallest to the largest key
+    /// that are in the set.
     pub density: f64,
     _charge: Charge,
 }

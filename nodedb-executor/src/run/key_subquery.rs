@@ -41,8 +41,8 @@ const MEMORY_SHARE: usize = 4;
 /// What a term of a condition is replaced by, given its operand and the query of its distinct keys.
 type Replacement<'a> = dyn FnMut(&Expr, &Subquery) -> Option<Expr> + 'a;
 
-/// Calls `value` for each `key IN (subquery)` term below a ranking, inner terms first. If it returns an expression, that
-/// replaces the term.
+/// Calls `value` for each `key IN (subquery)` condition below a ranking (`ORDER BY distance LIMIT k`), innermost first. If
+/// `value` returns an expression, that replaces the condition.
 pub(super) fn replace(rel: &mut Rel, value: &mut Replacement<'_>) {
     for input in rel.inputs_mut() {
         replace(input, value);
@@ -177,8 +177,8 @@ fn decorrelated(rel: &Rel, outer: &Rel) -> Option<(Expr, Expr, Rel)> {
     Some((operand, *key, Rel::Filter { input, predicate }))
 }
 
-/// Evaluates the `key IN (subquery)` terms below a ranking, and replaces each subquery with its keys. Returns the memory
-/// charges for the keys.
+/// Evaluates the `key IN (subquery)` conditions below a ranking (`ORDER BY distance LIMIT k`), and replaces each subquery
+/// with the keys that it returns. Returns the memory charges for the keys.
 pub(super) async fn evaluate_all(
     rel: &mut Rel,
     environment: &Environment,

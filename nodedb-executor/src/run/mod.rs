@@ -101,7 +101,7 @@ pub struct RunContext {
     pub foreign_keys_hold: bool,
 }
 
-/// The report of one core for one scan.
+/// The statistics that one core reports for one scan, for `EXPLAIN ANALYZE`.
 #[derive(Debug, Clone)]
 pub struct ScanRun {
     /// The id of the scan, which is unique within the plan. `None` if the whole plan is one set query.

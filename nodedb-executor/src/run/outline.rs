@@ -29,7 +29,7 @@ pub struct Outline {
 
 pub(crate) struct Planned {
     pub graph: Graph,
-    /// The columns that are needed from the root of the plan. `parts` has the needed columns of each shared part.
+    /// The columns that the root of the plan must produce. `parts` has the same for each shared subplan.
     pub wanted: Wanted,
     pub parts: Vec<Wanted>,
 }
@@ -41,7 +41,7 @@ pub(crate) struct ScanOutline {
     pub rest: Vec<Expr>,
     pub offset: u64,
     pub limit: Option<u64>,
-    /// Whether the scan's order depends on a value that is not known yet, so that a placeholder was used for it.
+    /// Whether the scan was planned with a placeholder, because its sort order depends on a value that is not known yet.
     pub is_guessed: bool,
 }
 
@@ -117,7 +117,8 @@ impl Outline {
         }))
     }
 
-    /// Describes the scan below a grouping for which the cores compute partial aggregates. `None` for any other relation.
+    /// If `rel` is an aggregation that the cores compute in part, returns its scan and the scan's description for
+    /// `EXPLAIN`. Otherwise returns `None`.
     pub(crate) fn groups<'r>(
         &self,
         rel: &'r Rel,

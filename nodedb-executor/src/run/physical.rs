@@ -112,7 +112,7 @@ impl Built {
 /// The keys of a grouping, and their positions in each grouping set.
 type GroupedBy<'a> = (&'a [(ColumnId, Expr)], Option<&'a [Vec<usize>]>);
 
-/// Makes the operators of one plan.
+/// Builds the physical operators of one plan.
 pub(super) struct Physical {
     graph: Graph,
     context: RunContext,
@@ -129,7 +129,7 @@ pub(super) struct Physical {
 }
 
 impl Physical {
-    /// The operator that gives a query's columns, in their order.
+    /// Builds the physical operators of a query. The returned root operator outputs the columns `shown`, in that order.
     pub(super) fn query(
         graph: Graph,
         shown: &Columns,

@@ -112,8 +112,8 @@ fn dimensions_of(e: &Expr) -> Option<usize> {
     }
 }
 
-/// Folds a cast of a constant into a constant, because an index needs a value to rank by. A cast that fails is kept,
-/// because it is possible that no row reaches it.
+/// Folds a cast of a constant into a constant, because an index can rank only by a known value. A cast that fails is left
+/// in place, since it may never be evaluated.
 pub(super) fn folded(e: Expr) -> Expr {
     let Expr::Cast {
         operand,
@@ -332,9 +332,9 @@ async fn evaluate(
     Ok(found.unwrap_or(Value::Null))
 }
 
-/// Extracts the subqueries that are evaluated in advance, from a query that is explained but not run. Each is replaced with
-/// a call of [`AHEAD`] with its number, counted from 1. Equal subqueries share a number, and a subquery may refer to
-/// earlier ones.
+/// For `EXPLAIN` without `ANALYZE`: extracts the subqueries that would be evaluated before the main query. Each is replaced
+/// with a call of [`AHEAD`] that carries its number, counted from 1. Equal subqueries share a number, and a subquery may
+/// refer to earlier ones.
 pub(super) fn set_apart(rel: &mut Rel) -> Result<Vec<Apart>> {
     let mut found: Vec<(String, Apart)> = Vec::new();
     replace(rel, &mut |subquery, dimensions| {
@@ -380,8 +380,8 @@ fn stand_in(
 /// A subquery that is evaluated before the query around it.
 pub(super) struct Apart {
     pub subquery: Subquery,
-    /// A placeholder for the subquery's value that makes the planner choose the same ranking index. That choice depends
-    /// only on the type and the dimensions. `None` if no index ranks by values of this type.
+    /// A dummy value that stands in for the subquery's result, so that the planner chooses the same ranking index as for
+    /// the real value. Only its type and dimensions matter. `None` if no index ranks by values of this type.
     pub like: Option<Value>,
 }
 

@@ -75,7 +75,7 @@ impl RowFile {
         Ok(())
     }
 
-    /// The batch that was appended as number `at`; `None` beyond the last.
+    /// Reads batch number `at` from the file. Returns `None` past the last batch.
     pub(super) fn read(&self, at: usize) -> Result<Option<RecordBatch>> {
         let (Some(file), Some(block)) = (&self.file, self.batches.get(at)) else {
             return Ok(None);
@@ -87,7 +87,7 @@ impl RowFile {
         Ok(decoder.read_record_batch(block, &bytes.into())?)
     }
 
-    /// All batches in their order.
+    /// Returns a stream of all batches in the file, in the order in which they were appended.
     pub(super) fn stream(self: &Arc<RowFile>) -> SendableRecordBatchStream {
         let file = self.clone();
         let batches = (0..).map_while(move |at| file.read(at).transpose());

@@ -26,7 +26,7 @@ use super::operator::Input;
 use super::stream::{Batches, source};
 use super::{Reports, RunContext, ScanItem, ScanRun, ScanStream};
 
-/// The Arrow schema of columns by id.
+/// Builds an Arrow schema in which each column is named after its id.
 pub(super) fn schema_of(columns: &[(ColumnId, DataType)]) -> SchemaRef {
     let fields = columns.iter();
     let fields = fields.map(|(id, t)| Field::new(format!("{id:?}"), arrow_type(t), true));

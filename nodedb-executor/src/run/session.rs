@@ -103,7 +103,8 @@ async fn start(
     Ok(rows.boxed())
 }
 
-/// Counts the rows of each collection that a query reads, if it has several scans or joins a scan in a recursion.
+/// Counts the rows of each collection that a query reads. Nothing is counted for a query with fewer than two scans. The
+/// working table of a recursive query counts as a scan.
 pub(super) async fn sizes(rel: &mut Rel, context: &RunContext) -> Result<Sizes> {
     let mut collections = BTreeSet::new();
     let mut scans = 0;
@@ -127,8 +128,8 @@ pub(super) async fn sizes(rel: &mut Rel, context: &RunContext) -> Result<Sizes> 
     Ok(sizes)
 }
 
-/// Computes the only row of a query that reads no table. Returns `None` for other queries, and if computing it on the
-/// worker would delay other sessions.
+/// Computes the single result row of a query that reads no table, directly on the worker thread. Returns `None` for other
+/// queries, and if the computation would delay other sessions.
 pub(super) fn short_constant(
     plan: &RelationalPlan,
     context: &RunContext,
@@ -180,7 +181,7 @@ async fn called_row(plan: RelationalPlan, port: Port) -> Result<RecordBatch> {
     )
 }
 
-/// The query's rows, computed on the polling thread.
+/// Runs a plan and returns the stream of its rows. The work is done on the thread that polls the stream.
 pub(super) fn run(
     plan: RelationalPlan,
     context: RunContext,

@@ -4,7 +4,7 @@ use arrow::array::{Array, ArrayRef, AsArray, MutableArrayData, make_array};
 use arrow::datatypes::DataType as Arrow;
 use datafusion_common::Result;
 
-/// Returns the bytes that the rows of the arrays occupy, without the rest of the buffers that the arrays are slices of.
+/// Returns the size in bytes of the rows in the arrays. If an array is a slice of a larger buffer, only the slice counts.
 pub(super) fn used(columns: &[ArrayRef]) -> usize {
     let bytes = |array: &ArrayRef| {
         let used = array.to_data().get_slice_memory_size();
@@ -34,7 +34,7 @@ pub(super) fn concat(arrays: &[ArrayRef]) -> Result<ArrayRef> {
     Ok(arrow::compute::concat(&arrays)?)
 }
 
-/// Bytes of one value.
+/// Returns the size in bytes of the value at `row`.
 pub(super) fn of_value(array: &dyn Array, row: usize) -> usize {
     match array.data_type() {
         Arrow::Utf8 => array.as_string::<i32>().value_length(row) as usize,

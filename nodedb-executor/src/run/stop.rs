@@ -17,8 +17,8 @@ thread_local! {
     static CURRENT: RefCell<Option<Stop>> = const { RefCell::new(None) };
 }
 
-/// Installs `stop` and `account` as the cancellation flag and memory account of the calling thread's query, until the guard
-/// is dropped.
+/// Sets the cancellation flag and the memory account of the query that runs on this thread. They apply until the returned
+/// guard is dropped.
 pub(super) fn watch(stop: Stop, account: Arc<MemoryAccount>) -> Watched {
     CURRENT.set(Some(stop.clone()));
     Watched {
@@ -36,7 +36,7 @@ impl Drop for Watched {
     }
 }
 
-/// Fails with 57014 when the thread's query has no reader any more.
+/// Fails with 57014 if this thread's query was cancelled, which happens when its reader is dropped.
 pub(super) fn check() -> Result<()> {
     CURRENT.with_borrow(|stop| stop.as_ref().map_or(Ok(()), Stop::check))
 }

@@ -39,7 +39,7 @@ const READ_BYTES: u64 = 128 << 10;
 
 #[derive(Clone, Debug)]
 pub struct TemporaryFilesConfig {
-    /// The folder in which the files are made. It exists.
+    /// The directory in which temporary files are created. It must already exist.
     pub directory: PathBuf,
     /// The maximum total size of all temporary files, in bytes.
     pub bytes_max: u64,
@@ -275,7 +275,7 @@ fn disk_full() -> Failure {
     )
 }
 
-/// The failure of an operation on a temporary file.
+/// Converts an I/O error on a temporary file to a failure with a SQLSTATE.
 pub(super) fn of_io(error: &io::Error) -> Failure {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
     match (inner, error.kind()) {

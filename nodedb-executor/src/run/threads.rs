@@ -81,8 +81,8 @@ thread_local! {
     static RUNNING: RefCell<Option<(Arc<Pool>, Place)>> = const { RefCell::new(None) };
 }
 
-/// Returns the claimant whose share of resources the calling thread's query uses. A thread without a query works for the
-/// node and counts as a superuser.
+/// Returns the claimant (such as a role) that is charged for the resources of this thread's query. A thread without a query
+/// works for the node and counts as a superuser.
 pub(super) fn claimant() -> Claimant {
     RUNNING.with_borrow(|running| {
         running
@@ -91,7 +91,8 @@ pub(super) fn claimant() -> Claimant {
     })
 }
 
-/// A guard that exempts this thread's query from the limit on running queries until it is dropped.
+/// A guard for a query that is waiting. While the guard exists, the query does not count toward the limit on running
+/// queries.
 pub(super) struct Waiting {
     _permit: Permit,
     _absence: Absence,

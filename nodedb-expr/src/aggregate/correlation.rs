@@ -50,7 +50,7 @@ fn finish(state: &[Value], result: fn([f64; 6]) -> Option<f64>) -> Result<Value>
         .into())
 }
 
-/// Returns the signature of `regr_count`. The binder rewrites the call to a `count` of one value.
+/// Returns the signature of `regr_count`. The binder rewrites the call to a `count` with a single argument.
 pub(super) fn count(given: &Given) -> Result<Signature> {
     signature(given).map(|(arguments, _)| (arguments, DataType::Int8))
 }

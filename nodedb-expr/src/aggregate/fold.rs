@@ -14,16 +14,16 @@ use nodedb_types::{DataType, Result, Value};
 
 /// The transition, combine and final functions of an aggregate.
 pub struct Fold {
-    /// The name of its aggregate, which identifies the fold.
+    /// The name of the aggregate that this fold implements. It identifies the fold.
     pub name: &'static str,
     /// The initial state, before any row is added. The values of a state are never NULL, have a fixed size and keep their
     /// types.
     pub initial: &'static [Value],
     /// Adds the arguments of a row to a state. Rows with a NULL argument are skipped.
     pub transition: fn(&mut [Value], &[Value]) -> Result<()>,
-    /// Adds the state of later rows to a state.
+    /// Merges the second aggregate state into the first. The rows of the second state come later.
     pub combine: fn(&mut [Value], &[Value]) -> Result<()>,
-    /// The result for a state. It must be NULL for the initial state.
+    /// Computes the aggregate's result from a state. The result must be NULL for the initial state.
     pub finish: fn(&[Value]) -> Result<Value>,
 }
 

@@ -21,7 +21,8 @@ pub use signature::Given;
 pub(crate) use signature::Signature;
 pub use spatial::GEOMETRIES;
 
-/// The highest numeric precision for which a sum is computed in 38 digits. That leaves room for ten billion values.
+/// The highest precision of a `numeric` argument whose sum is computed with 38 digits. The 10 spare digits leave room to
+/// add ten billion values.
 pub const SUMMED_DIGITS_MAX: u8 = 28;
 
 const NUMBERS: Fields = Fields::As(DataType::Numeric(None));
@@ -234,7 +235,7 @@ pub enum Fields {
     AsJsonb,
     /// The field is read as this type. Values of other types become NULL.
     As(DataType),
-    /// The field must be cast.
+    /// The aggregate refuses a document field, unless the query casts it to a type.
     Refused,
 }
 
@@ -353,7 +354,7 @@ impl AggregateKind {
         found.expect("every kind of aggregate is in the table")
     }
 
-    /// Whether it writes its arguments as JSON.
+    /// Whether this is one of the aggregates that build JSON, such as `json_agg` or `jsonb_object_agg`.
     pub fn is_json(self) -> bool {
         use AggregateKind::{JsonAgg, JsonObjectAgg, JsonbAgg, JsonbObjectAgg};
         matches!(self, JsonAgg | JsonObjectAgg | JsonbAgg | JsonbObjectAgg)

@@ -133,7 +133,7 @@ impl Adjacency {
         }
     }
 
-    /// Gives the weight 1 to edges that have none.
+    /// Makes the graph weighted. Edges without a weight get the weight 1.
     pub fn weighted(mut self) -> Adjacency {
         if self.weights.is_empty() {
             self.weights = filled(self.targets.len(), 1.0);
@@ -208,7 +208,7 @@ impl Adjacency {
         targets.binary_search(&(to as Vertex)).is_ok()
     }
 
-    /// The neighbours with the weights of their edges.
+    /// Iterates over the neighbours of `vertex`, each with the weight of the edge that leads to it.
     pub fn steps(&self, vertex: usize) -> impl Iterator<Item = (usize, f64)> {
         self.range(vertex).map(|at| {
             let weight = self.weights.get(at).copied().unwrap_or(1.0);

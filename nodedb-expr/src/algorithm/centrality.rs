@@ -69,7 +69,8 @@ fn spread(graph: &Adjacency, totals: &[f64], ranks: &[f64], received: &mut [f64]
     stranded
 }
 
-/// Computes betweenness centrality with Brandes' algorithm. With sampling, the sources are evenly spaced in key order.
+/// Computes betweenness centrality with Brandes' algorithm. If it samples, it picks source vertices at even intervals in
+/// key order.
 pub(super) fn betweenness(edges: &Edges, options: &Options) -> Result<Answer> {
     if edges
         .chunks
@@ -122,8 +123,8 @@ pub(super) fn betweenness(edges: &Edges, options: &Options) -> Result<Answer> {
     Ok(Answer::of_all([Column::Floats(scores)]))
 }
 
-/// Computes the closeness centrality of each vertex, as Wasserman and Faust define it. It is the reciprocal of the mean
-/// distance from the vertices that reach the vertex, multiplied by their fraction of all other vertices.
+/// Computes the closeness centrality of each vertex, as Wasserman and Faust define it. If `r` of the `n - 1` other vertices
+/// can reach the vertex, at a mean distance `d`, the score is `(1 / d) * r / (n - 1)`.
 pub(super) fn closeness(edges: &Edges, options: &Options) -> Result<Answer> {
     let graph = Adjacency::of(edges, options.direction.reversed()).simple();
     let (mut search, mut scores) = (Search::new(&graph), filled(edges.vertices, 0.0));

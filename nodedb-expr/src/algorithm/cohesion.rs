@@ -50,8 +50,8 @@ pub(super) fn triangles(edges: &Edges, _: &Options) -> Result<Answer> {
     Ok(Answer::of_all([Column::Integers(counts)]))
 }
 
-/// Computes the local clustering coefficient as LDBC Graphalytics defines it: the fraction of the ordered pairs of a
-/// vertex's neighbours that have an edge.
+/// Computes the local clustering coefficient of each vertex, as LDBC Graphalytics defines it. Among all ordered pairs of
+/// the vertex's neighbours, it is the fraction that an edge connects.
 pub(super) fn clustering(edges: &Edges, options: &Options) -> Result<Answer> {
     let graph = undirected(edges);
     let links = match options.direction {

@@ -25,8 +25,8 @@ pub const NO_VERTEX: Vertex = Vertex::MAX;
 #[derive(Debug)]
 pub struct Algorithm {
     pub name: &'static str,
-    /// The names of the algorithm's options besides `vertices` and `edges`. If the list starts with `source`, the algorithm
-    /// takes the source as its second argument.
+    /// The names of the algorithm's options, other than `vertices` and `edges`. If the first name is `source`, a call
+    /// passes the source vertex as its second argument.
     pub options: &'static [&'static str],
     /// The algorithm's result columns, which follow the column `key`.
     pub columns: &'static [(&'static str, ColumnKind)],
@@ -86,9 +86,9 @@ impl Algorithm {
 
 /// A bound call of a graph algorithm.
 ///
-/// Its operator has these inputs, in order. The first is one row with the values of `options`, and the second has the keys
-/// of the sources. Then each vertex table supplies its keys. Last, each edge table supplies its source key, destination key
-/// and optional weight.
+/// The operator's first input is one row with the values of `options`. The second input has the keys of the source
+/// vertices. Then comes one input per vertex table, with its keys. Last comes one input per edge table, with the source
+/// key, destination key and optional weight of each edge.
 #[derive(Debug)]
 pub struct Call {
     pub algorithm: &'static Algorithm,
@@ -110,7 +110,8 @@ impl Call {
     /// The position of the first vertex table among the inputs.
     pub const FIRST_TABLE: usize = 2;
 
-    /// The names and types of the result. With several vertex tables, further columns name the table of each key.
+    /// Returns the names and types of the result columns. If the graph has several vertex tables, extra columns say which
+    /// table each vertex key belongs to.
     pub fn columns(&self) -> Vec<(String, DataType)> {
         let own = self.algorithm.columns.iter();
         let mut all = vec![("key".to_owned(), self.key_type)];
@@ -131,7 +132,7 @@ impl Call {
     }
 }
 
-/// The options whose values are known only when the statement runs. Each algorithm has its defaults.
+/// The options of a graph algorithm whose values are known only at run time. Each algorithm has its own defaults.
 #[derive(Default)]
 pub struct Options {
     /// The source vertices, if any were given, in ascending order and without duplicates.
@@ -202,7 +203,7 @@ pub enum Column {
 }
 
 impl Column {
-    /// The number of its values.
+    /// The number of values in the column.
     pub fn rows(&self) -> usize {
         match self {
             Column::Vertices(values) => values.len(),

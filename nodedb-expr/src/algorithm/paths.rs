@@ -8,8 +8,8 @@ use nodedb_types::Result;
 use super::adjacency::Adjacency;
 use super::{Answer, Column, Edges, NO_VERTEX, Options, Vertex, filled};
 
-/// The state of a shortest-path search. It can be reused, and resetting it takes time only for the vertices that the last
-/// run reached.
+/// The state of a shortest-path search. It can be reused cheaply, because only the vertices that the last search reached
+/// are reset.
 pub(super) struct Search<'a> {
     graph: &'a Adjacency,
     /// The distance of each vertex from the sources. It is infinite for a vertex that was not reached.

@@ -7,13 +7,13 @@ use super::{Sequences, SessionInfo, Sessions, VirtualTable};
 /// The context that a statement's expressions may depend on besides its parameters, such as the time and the session.
 #[derive(Clone)]
 pub struct Environment {
-    /// Microseconds since 1970-01-01 UTC: `now()` of the whole statement.
+    /// The value of `now()` for the whole statement, in microseconds since 1970-01-01 UTC.
     pub now_us: i64,
     /// The start time of the statement, in microseconds since 1970. In a transaction it is later than `now()`.
     pub statement_us: i64,
     /// Seed of `random()` in this statement.
     pub random_seed: u64,
-    /// The seed of the key hash. Like `shards`, it comes from the data directory's manifest.
+    /// The seed for hashing row keys. Like `shards`, it comes from the data directory's manifest.
     pub key_seed: u64,
     pub shards: u16,
     /// The generator of hidden row ids. Each call returns ids that were never used before in this data directory.
@@ -25,7 +25,7 @@ pub struct Environment {
     pub sequences: Option<Arc<dyn Sequences>>,
     /// The rows that the earlier parts of the statement have returned so far, one table per part, in order.
     pub written: Vec<Arc<dyn VirtualTable>>,
-    /// The number of trigger functions that the statement runs inside.
+    /// The trigger nesting depth: the number of trigger function calls that enclose the statement.
     pub trigger_depth: usize,
 }
 

@@ -85,7 +85,7 @@ impl Relation {
     }
 }
 
-/// The names, comments and definitions of catalog objects, by their OIDs.
+/// Looks up the names, comments and definitions of catalog objects by their OIDs.
 pub trait NameLookup {
     /// Returns the name of an object, or its OID as text if there is no such object.
     fn name_of(&self, registry: Registry, oid: i64) -> String;
@@ -114,7 +114,7 @@ pub trait NameLookup {
     fn definition(&self, what: Definition, oid: i64, is_pretty: bool) -> Option<String>;
 }
 
-/// Roles, and the objects on which they have privileges.
+/// Looks up roles and catalog objects, for the functions that check privileges.
 pub trait AccessLookup {
     /// The session's own role.
     fn own_role(&self) -> RoleId;

@@ -17,7 +17,7 @@ use crate::function::Kernel;
 use crate::function::compare::CompareOp;
 use crate::function::document::FIELD;
 
-/// An expression whose columns are positions in the batch.
+/// An expression prepared for evaluation on the cores. It refers to columns by their positions in the input batch.
 #[derive(Clone)]
 pub struct Compiled {
     expr: Expr,

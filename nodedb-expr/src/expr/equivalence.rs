@@ -18,7 +18,7 @@ use crate::expr::{ColumnId, Expr};
 struct Pairs(Vec<(ColumnId, ColumnId)>);
 
 impl Expr {
-    /// Whether it computes the same as another expression.
+    /// Whether the structure of two expressions shows that they compute the same value.
     pub fn is_equivalent(&self, other: &Expr) -> bool {
         Pairs::default().expr(self, other)
     }

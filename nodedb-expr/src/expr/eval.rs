@@ -29,8 +29,8 @@ use crate::size::{check_length, heap_bytes};
 /// Rows of an operation over whole arrays that count as one unit of work.
 const ROWS_PER_UNIT: usize = 16;
 
-/// Evaluates an expression for each row of `batch`. For an empty batch nothing is computed, not even constants, because a
-/// single-value operand would be combined with an empty one.
+/// Evaluates an expression for each row of `batch`. For an empty batch nothing is evaluated, not even constants. This
+/// avoids combining a single-value operand with an empty array.
 pub fn evaluate(expr: &Expr, batch: &RecordBatch) -> Result<ArrayRef> {
     if batch.num_rows() == 0 {
         return Ok(new_empty_array(&arrow_type(&expr.data_type())));
@@ -38,8 +38,8 @@ pub fn evaluate(expr: &Expr, batch: &RecordBatch) -> Result<ArrayRef> {
     budget::scope(|| eval(expr, batch)?.into_array(batch.num_rows()))
 }
 
-/// Returns a mask without NULLs of the rows for which a condition is true. A term of an `AND` raises no error for a row for
-/// which an earlier term is not true.
+/// Evaluates a condition and returns a mask, without NULLs, of the rows for which it is true. Once a term of an `AND` has
+/// rejected a row, later terms raise no error for that row.
 pub fn holds(condition: &Expr, batch: &RecordBatch) -> Result<BooleanArray> {
     let array = match condition {
         Expr::And(terms) => budget::scope(|| junction(terms, batch, Junction::Condition))?.array,
@@ -204,8 +204,8 @@ pub fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
     })
 }
 
-/// Splits a batch into single rows if the expressions call sequence functions more than once, and otherwise returns `None`.
-/// The result of such a call depends on earlier calls, and SQL finishes each row before the next.
+/// Splits a batch into single rows if the expressions contain more than one call of a sequence function. Otherwise returns
+/// `None`. The order of such calls matters, and SQL finishes each row before it starts the next.
 pub fn row_by_row<'a>(
     expressions: impl IntoIterator<Item = &'a Expr>,
     batch: &RecordBatch,
@@ -315,8 +315,8 @@ fn call(
     })
 }
 
-/// Charges a function call to the statement's budget: one pass over the arguments, and memory for a result of twice their
-/// size. A kernel that needs more time or memory must charge that itself.
+/// Charges a function call to the statement's budget. It charges the time for one pass over the arguments, and memory for a
+/// result of twice their size. A function that needs more must charge the rest itself.
 pub fn pay_for_call(arguments: &[Value]) {
     let size: usize = arguments.iter().map(heap_bytes).sum();
     budget::scan(size);

@@ -163,10 +163,10 @@ const PREPARED_BYTES_TOTAL: usize = 16 << 10;
 
 /// Folds constants once when a statement is prepared, for all of its executions.
 ///
-/// A plan is cached for a long time and preparing is charged to no statement, so only small values are folded. Each operand
-/// and result has at most [`PREPARED_BYTES_MAX`], and all results together at most [`PREPARED_BYTES_TOTAL`]. Calls that
-/// return text, documents or bytes are not folded, because their results may be far longer than their operands (`repeat`).
-/// Everything else, including expressions that fail, is left to each execution.
+/// Only small values are folded, because plans stay cached for a long time and no statement is charged for preparing. Each
+/// operand and result is limited to [`PREPARED_BYTES_MAX`] bytes, and all results together to [`PREPARED_BYTES_TOTAL`].
+/// Calls that return text, documents or bytes are not folded, because a result can be far longer than its operands, as with
+/// `repeat`. Everything else, including expressions that fail, is left to each execution.
 #[derive(Default)]
 pub struct Preparation {
     kept_bytes: usize,
@@ -206,7 +206,7 @@ impl Preparation {
     }
 }
 
-/// Whether a value of the type may be much longer than what it is computed from.
+/// Whether a result of this type can be much larger than the arguments that it is computed from.
 pub(super) fn may_be_long(data_type: &DataType) -> bool {
     matches!(
         data_type.physical(),

@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::Expr;
 use crate::function::compare::order;
 
-/// A list of more constants than this becomes a set.
+/// The maximum number of constants that an `IN` list compares one by one. A longer list is converted to a set.
 pub(crate) const LIST_MAX: usize = 8;
 /// So many constants of a set are shown.
 const SHOWN_MAX: usize = 5;
@@ -145,7 +145,7 @@ impl ConstantSet {
         ConstantSet::new(values.collect::<Option<_>>()?, operand.data_type()).ok()
     }
 
-    /// Whether it holds the same constants in the same order.
+    /// Whether both sets hold the same constants in the same order.
     pub fn is_equivalent(&self, other: &ConstantSet) -> bool {
         self.data_type == other.data_type
             && self.has_null == other.has_null
@@ -167,7 +167,7 @@ impl ConstantSet {
         self.has_null
     }
 
-    /// `operand IN (self)` for each row of an array.
+    /// Tests for each value of `operands` whether it is in the set, with the semantics of SQL's `IN`.
     pub fn holds(&self, operands: &ArrayRef) -> Result<BooleanArray> {
         let found = match &self.lookup {
             Lookup::Numbers(numbers) => self.numbers(operands, numbers),

@@ -32,8 +32,8 @@ use crate::function::compare::CompareOp;
 use crate::routine::Callee;
 use list::ConstantSet;
 
-/// Names one column of one relation in a statement. In a compiled expression: a position in the
-/// batch that it is evaluated over.
+/// Identifies one column of one relation in a statement. In a compiled expression, it is instead the column's position in
+/// the input batch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ColumnId(pub u32);
 
@@ -57,7 +57,7 @@ pub struct State {
     /// The counter from which the next call of `random()` derives its value.
     pub numbers: AtomicU64,
     pub sessions: Arc<dyn Sessions>,
-    /// The role on whose behalf functions act on other sessions.
+    /// The role whose privileges apply when a function acts on another session, for example to cancel its statement.
     pub role: RoleId,
     pub sequences: Option<Arc<dyn Sequences>>,
 }
@@ -88,8 +88,8 @@ pub enum Expr {
         returns: DataType,
         state: Option<Arc<State>>,
     },
-    /// A call of a function that reads the catalog, such as a privilege check, with the catalog that it reads. Cores do not
-    /// evaluate it.
+    /// A call of a function that reads the catalog, such as a privilege check. The node carries the catalog snapshot to
+    /// read. Cores do not evaluate it.
     Access {
         function: &'static Function,
         arguments: Vec<Expr>,
@@ -128,7 +128,8 @@ pub enum Expr {
         explicit: bool,
     },
     Subquery(Box<Subquery>),
-    /// Computes a value once, for a body that uses it several times.
+    /// Evaluates the first expression once, and then returns the second. The second can use the first one's value several
+    /// times, through `Expr::Shared`.
     With(Box<Expr>, Box<Expr>),
     /// A reference to the value that the innermost enclosing [`Expr::With`] computes.
     Shared(DataType),
@@ -285,7 +286,7 @@ impl Expr {
         operands!(self, &mut)
     }
 
-    /// Rewrites the operands.
+    /// Replaces each direct operand of the expression with the result of `f`.
     pub fn map_children<E>(
         mut self,
         f: &mut dyn FnMut(Expr) -> Result<Expr, E>,
@@ -297,7 +298,7 @@ impl Expr {
         Ok(self)
     }
 
-    /// Rewrites bottom up.
+    /// Rewrites the expression tree bottom-up, by applying `f` to every node.
     pub fn transform<E>(mut self, f: &mut dyn FnMut(Expr) -> Result<Expr, E>) -> Result<Expr, E> {
         for child in self.children_mut() {
             let taken = std::mem::replace(child, Expr::bool(true));
@@ -381,7 +382,8 @@ impl Expr {
         })
     }
 
-    /// Whether evaluating it tells nothing about a row: it cannot fail and has no effect.
+    /// Whether the expression is leakproof: it cannot fail and has no side effects, so evaluating it reveals nothing about
+    /// a row.
     pub fn is_leakproof(&self) -> bool {
         let bare = |e: &Expr| e.as_column().map(|_| e.without_widening().clone());
         !self.clone().replace(&bare).may_fail()

@@ -21,7 +21,7 @@ use crate::expr::{ColumnId, Expr, eval};
 pub struct Partitions {
     pub root: Level,
     pub leaves: Vec<Leaf>,
-    /// The column of the scan that has the OID of a row's partition.
+    /// The scan column that holds the OID of each row's partition.
     pub oid: ColumnId,
 }
 
@@ -31,7 +31,7 @@ pub struct Leaf {
     pub scan: Scan,
     /// For each column of the root table, its position in this partition. `None` for a hidden column.
     pub positions: Vec<Option<usize>>,
-    /// For each index of the root table's scan, the corresponding index of this partition, if there is one.
+    /// For each index in the scan of the root table, the matching index of this partition, or `None` if it has none.
     pub indexes: Vec<Option<Arc<Index>>>,
 }
 
@@ -51,7 +51,7 @@ pub struct Level {
 
 #[derive(Debug)]
 pub enum Child {
-    /// A position in [`Partitions::leaves`].
+    /// A leaf partition, given by its position in [`Partitions::leaves`].
     Leaf(usize),
     Level(Level),
 }
@@ -220,7 +220,7 @@ pub fn formatted(value: &Value) -> String {
     shown
 }
 
-/// The types of a partitioned table's key.
+/// Returns the column types of a table's partition key.
 pub fn key_types(table: &Collection) -> Vec<DataType> {
     table
         .partition_key()

@@ -58,8 +58,9 @@ pub enum Rel {
         right: Box<Rel>,
         on: Expr,
     },
-    /// A mark join, which implements `EXISTS`, `IN` and `ANY`. It returns the rows of `left` with an added Boolean column:
-    /// the three-valued `OR` of the comparisons over the rows of `right` for which `on` is true.
+    /// A mark join, which implements `EXISTS`, `IN` and `ANY`. It returns each row of `left` with an added Boolean column.
+    /// The comparisons are evaluated for each row of `right` that satisfies `on`, and the column is the three-valued `OR`
+    /// of the results.
     Mark {
         left: Box<Rel>,
         right: Box<Rel>,
@@ -68,7 +69,7 @@ pub enum Rel {
         /// Comparisons of a left value with a right one, joined by AND; none for `EXISTS`.
         compare: Vec<(CompareOp, Expr, Expr)>,
     },
-    /// Reads the rows of a shared subplan, which several operators read.
+    /// Reads the rows of a subplan that is shared by several operators.
     Shared {
         part: usize,
         /// The id and type of each column of the shared subplan, in its order.
@@ -77,7 +78,7 @@ pub enum Rel {
     Aggregate {
         input: Box<Rel>,
         keys: Vec<(ColumnId, Expr)>,
-        /// Positions of keys per grouping set; `None` for plain GROUP BY.
+        /// For each grouping set, the positions of its keys. `None` for a plain `GROUP BY`.
         sets: Option<Vec<Vec<usize>>>,
         /// The aggregate calls, each with the id of its result column.
         aggregates: Vec<(ColumnId, AggregateCall)>,
@@ -123,7 +124,7 @@ pub enum Rel {
         name: String,
         columns: Vec<(ColumnId, DataType)>,
     },
-    /// The paths of a quantified edge pattern.
+    /// A graph walk, which finds the paths that match a quantified edge pattern.
     Walk(Box<walk::Walk>),
     /// Evaluates set-returning functions, and repeats each input row once for each returned value. A function that returns
     /// fewer values than another is padded with NULL.
@@ -131,7 +132,7 @@ pub enum Rel {
         input: Box<Rel>,
         calls: Vec<(ColumnId, SetCall)>,
     },
-    /// A graph algorithm. It reads all rows of its inputs, which the call describes.
+    /// Runs a graph algorithm over all rows of `inputs`. `call` describes what each input holds.
     Algorithm {
         call: Arc<crate::algorithm::Call>,
         inputs: Vec<Rel>,
@@ -168,8 +169,8 @@ pub struct Scan {
     /// The condition of the row policies, if it depends only on the row itself. It is also applied as a filter above the
     /// scan.
     pub allowed: Option<Expr>,
-    /// Whether the visibility of a row depends on more than the row itself, as with a row policy that `allowed` cannot
-    /// express.
+    /// Whether other data than the row itself decides if a row is visible. An example is a row policy that cannot be stored
+    /// in `allowed` for this reason.
     pub is_fenced: bool,
     pub hints: ScanHints,
     /// The tree of partitions, if the scan reads a partitioned table.
@@ -182,7 +183,7 @@ pub struct Extra {
     pub column: ColumnId,
     pub index: Arc<Index>,
     pub function: &'static TextFunction,
-    /// The search query, which is the call's argument other than the searched column or table.
+    /// The search query: the argument of the call that says what to search for.
     pub query: Expr,
     /// The position of the searched column, if the call names one column instead of the whole relation.
     pub on_column: Option<usize>,
@@ -237,7 +238,7 @@ impl Scan {
         own.chain(identity).chain(extras).collect()
     }
 
-    /// Returns the keys, as bytes, if `condition` tests whether the row's key is in a set of constants.
+    /// If `condition` has the form `row key IN (set of constants)`, returns those keys as bytes.
     pub fn key_set<'e>(&self, condition: &'e Expr) -> Option<&'e [Value]> {
         match condition {
             Expr::InSet(key, set) if key.as_column() == Some(self.identity[3]) => {
@@ -247,8 +248,9 @@ impl Scan {
         }
     }
 
-    /// Whether `condition` uses values from indexes only as Boolean matches that are whole terms. Scores, and matches
-    /// inside other expressions, are columns that only the executor can test.
+    /// Whether `condition` uses index-supplied values only as whole Boolean terms, such as `text_match(…)` under `AND`,
+    /// `OR` or `NOT`. It is false if the condition uses a score, or a match inside another expression. Only the executor
+    /// can test those.
     pub fn is_plain(&self, condition: &Expr) -> bool {
         let extra = |id: ColumnId| self.extras.iter().find(|extra| extra.column == id);
         match condition {
@@ -454,7 +456,7 @@ pub enum SetCallKind {
     Function(&'static SetFunction),
     /// A call of a routine, which the session runs. A routine that does not return a set produces one row.
     Routine(Arc<Callee>),
-    /// Numbers the rows that the other calls give for one input row.
+    /// `WITH ORDINALITY`: numbers the rows that the other set-returning calls produce for one input row.
     Ordinality,
 }
 

@@ -26,7 +26,7 @@ pub trait Inputs {
     /// The value of a parameter, which has the parameter's type.
     fn parameter(&self, index: usize) -> Result<Value>;
 
-    /// A new environment, so that `random()` has another value each time.
+    /// Creates a new environment for one evaluation, so that `random()` returns a different value each time.
     fn environment(&self) -> Environment;
 }
 
@@ -57,7 +57,7 @@ impl SimpleExpression {
         })
     }
 
-    /// Whether the expression needs only a few integer operations, and so no [`budget`] scope.
+    /// Whether the expression takes only a few integer operations, so that it can run without a [`budget`] scope.
     pub fn is_light(&self) -> bool {
         self.is_light
     }

@@ -30,17 +30,17 @@ impl Sought {
 }
 
 impl Expr {
-    /// Whether it calls a volatile function, also in a subquery.
+    /// Whether the expression or one of its subqueries calls a volatile function.
     pub fn is_volatile(&self) -> bool {
         self.calls(Sought::Volatile)
     }
 
-    /// Whether it calls a function with an effect, also in a subquery.
+    /// Whether the expression or one of its subqueries calls a function with side effects.
     pub fn has_effects(&self) -> bool {
         self.calls(Sought::Effects)
     }
 
-    /// Whether it calls a routine that was not inlined, also in a subquery.
+    /// Whether the expression or one of its subqueries calls a routine that was not inlined.
     pub fn calls_routine(&self) -> bool {
         self.calls(Sought::Routines)
     }
@@ -56,8 +56,8 @@ impl Expr {
         }
     }
 
-    /// Refuses a `CASE` or `COALESCE` with a subquery that has effects in a branch. Subqueries are
-    /// evaluated whether or not a row reaches them.
+    /// Fails with 0A000 if a branch of this `CASE` or `COALESCE` contains a subquery with side effects. The subquery would
+    /// be evaluated even if no row took that branch.
     pub fn check_branches(self) -> Result<Expr> {
         let has_one = |e: &Expr| e.any(|e| matches!(e, Expr::Subquery(_)) && e.has_effects());
         if self.children().skip(1).any(has_one) {
@@ -85,7 +85,7 @@ impl Expr {
 }
 
 impl Rel {
-    /// Whether two evaluations of it may differ within a statement.
+    /// Whether the relation may return different rows when it is evaluated twice within one statement.
     pub fn is_volatile(&self) -> bool {
         self.calls(Sought::Volatile)
     }

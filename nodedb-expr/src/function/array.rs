@@ -128,7 +128,7 @@ pub(super) fn outer_parts(array: &Array) -> Result<Vec<Value>> {
     }
 }
 
-/// `array_agg` of arrays.
+/// Computes the result of `array_agg` over arrays, by stacking them into an array with one more dimension.
 pub fn accumulated(parts: &[Value], returns: &DataType) -> Result<Value> {
     if parts.iter().any(Value::is_null) {
         return Err(Failure::new(
@@ -381,7 +381,7 @@ fn holds(sorted: &[Value], wanted: &Value) -> bool {
             .is_ok()
 }
 
-/// Compares two arrays by their first differing elements, with NULLs last, and then by their shapes.
+/// Compares two arrays element by element, with NULLs last. If no elements differ, the shapes decide.
 pub(super) fn compared(a: &Array, b: &Array) -> Result<Ordering> {
     for (a, b) in a.items()?.iter().zip(&b.items()?) {
         let ordering = match (a.is_null(), b.is_null()) {

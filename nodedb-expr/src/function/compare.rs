@@ -112,7 +112,8 @@ pub fn key_form(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
     }
 }
 
-/// Whether the [`key_form`] of a type is the bytes of [`key::sortable`].
+/// Whether values of this type are compared by the byte strings that [`key::sortable`] encodes them to. Those bytes are
+/// then their [`key_form`].
 pub fn is_compared_by_key(data_type: &DataType) -> bool {
     use DataType::{Array, Jsonb, Numeric, Record};
     matches!(data_type, Array(_) | Record(_) | Jsonb | Numeric(None)) || data_type.has_normal_form()
@@ -327,7 +328,7 @@ impl CompareOp {
     }
 }
 
-/// Whether values of the type are already in key form, so that they can be grouped and compared without a conversion.
+/// Whether values of this type can be grouped and compared as they are, without a conversion to sort keys.
 pub fn is_its_key(data_type: DataType) -> bool {
     let has_form = data_type == DataType::Interval || is_compared_by_key(&data_type);
     !has_form && !has_canonical(data_type)
@@ -337,7 +338,8 @@ pub fn is_float(data_type: DataType) -> bool {
     matches!(data_type, DataType::Float4 | DataType::Float8)
 }
 
-/// Whether equal values of a type may differ in bits that [`canonical`] makes the same.
+/// Whether values of this type need normalizing, because equal values may have different bits. This is true for floats (see
+/// [`canonical`]) and for `numeric` without a fixed scale.
 pub fn has_canonical(data_type: DataType) -> bool {
     is_float(data_type) || data_type == DataType::Numeric(None)
 }

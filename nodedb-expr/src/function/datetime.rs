@@ -360,9 +360,11 @@ fn truncate_all(arguments: &[Evaluated], rows: usize, returns: &DataType) -> Res
     truncate_by(arguments, rows, returns, |_| Ok(truncate))
 }
 
-/// Truncates each timestamp of an array to the start of a unit. `arguments` are the units, the timestamps and an optional
-/// text, from which `cut` builds the truncating function. `cut` is called only once, unless the unit or that text varies
-/// from row to row.
+/// Truncates each timestamp of an array to the start of a unit, such as a day. `arguments` are the units, the timestamps
+/// and an optional text argument.
+///
+/// `cut` receives that text and returns the function that truncates. It is called only once if the unit and the text are
+/// the same for all rows.
 pub(super) fn truncate_by<C: Fn(&str, i64) -> Result<i64>>(
     arguments: &[Evaluated],
     rows: usize,

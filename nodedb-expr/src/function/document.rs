@@ -21,20 +21,20 @@ use crate::batch::{Evaluated, array_of};
 pub const FIELD: &str = "field";
 /// The name of the function that reads a document's field as a given type. It returns NULL if the field has another type.
 pub const READ: &str = "field_as";
-/// The name of the function that reads a document's field as a given type, when the field is assigned from its own value.
-/// It fails if the field has another type.
+/// The name of the function that reads a document's field as a given type, and fails if the field has another type. It is
+/// used in assignments such as `SET n = n + 1`, where a field is computed from its own value.
 pub const READ_OWN: &str = "field_strictly_as";
 /// The name of the function that converts a document's field to a given type. It fails if the value cannot be converted.
 pub const INTO: &str = "field_into";
-/// The name of the function that parses a text as a JSON number, and returns a fallback value if it is not one. [`SCALAR`]
-/// also accepts JSON Booleans.
+/// The name of the function that parses a text as a JSON number, and returns a fallback value if that fails. The function
+/// [`SCALAR`] does the same, but also accepts JSON Booleans.
 pub const NUMBER: &str = "json_number";
 pub const SCALAR: &str = "json_scalar";
 /// The name of the function that sets a field of a JSON object. [`UNSET`] removes a field.
 pub const SET: &str = "field_set";
 pub const UNSET: &str = "field_unset";
-/// The name of the function that returns a JSON object without the named fields. [`CHECKED`] instead requires that the
-/// object does not have them.
+/// The name of the function that removes the named fields from a JSON object. The related function [`CHECKED`] fails if the
+/// object has any of them.
 pub const REST: &str = "document_rest";
 pub const CHECKED: &str = "document_checked";
 

@@ -9,8 +9,8 @@ use super::{
     Argument, Function, INT4, JSONB, TEXT, TEXT_TYPE, TEXTS, arguments, equality_key, row,
 };
 
-/// Converts a JSON document to a `jsonb` value. The document must not be nested deeper than a function's argument;
-/// otherwise use `jsonb_from_written`.
+/// Converts a JSON document to a `jsonb` value without checking its nesting depth. If the document may be nested deeper
+/// than the function argument that it came from, use `jsonb_from_written` instead.
 pub(super) fn json(j: &Json) -> Value {
     let mut out = String::new();
     j.write(&mut out);
@@ -198,7 +198,7 @@ fn array_length(j: &Json) -> Result<Value> {
     }
 }
 
-/// A value as `to_jsonb` gives it.
+/// Converts a value to `jsonb`, as `to_jsonb` does.
 pub fn jsonb_of(value: &Value) -> Result<Value> {
     match value {
         Value::Null => Ok(Value::Null),
@@ -215,7 +215,8 @@ fn to_jsonb(values: &[Value]) -> Result<Value> {
     nodedb_types::json::canonical(&out).map(Value::Jsonb)
 }
 
-/// Converts a non-NULL value to the key of a JSON object, using the value's text in JSON.
+/// Converts a non-NULL value to a key for a JSON object. Text is used as it is, and other values are formatted as JSON by
+/// `write`.
 pub fn key_of(value: &Value, write: fn(&Value, &mut String)) -> Result<String> {
     if let Value::Text(key) = value {
         return Ok(key.clone());

@@ -237,7 +237,7 @@ pub(super) fn elements(values: &[Value], as_text: bool) -> Result<Vec<Value>> {
     }
 }
 
-/// One column of `json_each`.
+/// Computes one result column of `json_each`. `column` turns each member of the JSON object into that column's value.
 pub(super) fn each(
     values: &[Value],
     column: fn((String, Fragment<'_>)) -> Value,

@@ -135,7 +135,8 @@ pub enum Kernel {
     Stable(fn(&[Value], &Environment) -> Result<Value>),
     /// Computes a volatile value from a number that is different for every row.
     Volatile(fn(u64) -> Value),
-    /// Called anew for each row, without an effect: it reads the clock or draws random bytes.
+    /// A function that is called anew for each row but has no side effects, such as one that reads the clock or draws
+    /// random bytes.
     PerRow(fn(&[Value], &dyn Sessions) -> Result<Value>),
     /// Acts on other sessions.
     Session(fn(&[Value], RoleId, &dyn Sessions) -> Result<Value>),

@@ -146,7 +146,8 @@ impl Pattern {
         }
     }
 
-    /// The matches that begin at byte `from` or later. Assertions see the text before it too.
+    /// Returns the matches that begin at byte `from` or later. Assertions, such as a lookbehind, can still see the text
+    /// before `from`.
     pub(super) fn matches<'a>(&'a self, text: &'a str, from: usize) -> Result<Matches<'a>> {
         let mut matcher = self.automaton()?.over(text);
         let starts = match self.search(text) {
@@ -162,7 +163,7 @@ impl Pattern {
         })
     }
 
-    /// The groups of the first match.
+    /// Returns the capture groups of the first match in `text`, or `None` if there is no match.
     pub(super) fn first(&self, text: &str) -> Result<Option<Groups>> {
         let mut matches = self.matches(text, 0)?;
         let found = matches.next_match()?;

@@ -154,7 +154,7 @@ fn hull(values: &[Value], of: &DataType) -> Result<Value> {
     value_of(hull.into_iter().collect(), of, "")
 }
 
-/// `range_agg` or `range_intersect_agg`. NULLs are left out.
+/// Computes `range_agg` if `is_union` is set, and otherwise `range_intersect_agg`. NULL values are ignored.
 pub fn aggregated<'a>(
     values: impl Iterator<Item = &'a Value>,
     is_union: bool,

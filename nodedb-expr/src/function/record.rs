@@ -46,8 +46,8 @@ pub static FIELD_AT: Function = internal(
     |values, _| arguments!(values, Value::Record(row), Value::Int4(at) => row.get(*at as usize)),
 );
 
-/// The function that replaces a part of its first argument with its second argument. The remaining arguments are the path
-/// to that part.
+/// The function behind an assignment to a part of a row or array. It takes the whole value, the new part, and then the
+/// steps of the path to that part.
 ///
 /// Each step is a field position counted from 0, the subscripts of an element as `integer[]`, or the bounds of a slice as
 /// `bigint[]`. [`OPEN_BOUND`] stands for an omitted bound.
@@ -59,7 +59,7 @@ pub static WITH_PART: Function =
     .variadic()
     .sees_null();
 
-/// `IS NULL` of a row if the second argument is true, else `IS NOT NULL`.
+/// The function that tests a row value with `IS NULL` if its second argument is true, and with `IS NOT NULL` otherwise.
 pub static FIELDS_ARE_NULL: Function =
     internal("row_is_null", &[ANY_ROW, BOOL], |values, _| match values {
         [Value::Record(row), Value::Bool(wanted)] => {
@@ -89,8 +89,8 @@ pub static READ_IN_STYLE: Function = internal("session_row", &[TEXT, TEXT], |val
     })
 });
 
-/// The function that converts to text those parts of a value whose output depends on a session's time zone and text
-/// formats. If its last argument is true, it uses the text forms of JSON.
+/// The function that formats parts of a value as text, using a session's time zone and text formats. It changes only the
+/// parts whose output depends on these settings. If its last argument is true, it formats them as in JSON.
 pub static SHOWN_IN_STYLE: Function = internal(
     "session_fields",
     &[Argument::Any, TEXT, BOOL],
@@ -175,7 +175,8 @@ fn to_json(row: &Record, is_pretty: bool) -> Result<Value> {
     text::parse(&object, &JSON)
 }
 
-/// Returns the session style for a name that the binder has passed as an argument.
+/// Looks up a style (a session's time zone and text formats) by its name. The binder passes that name as a function
+/// argument.
 pub(super) fn named_style(name: &str) -> Result<Style> {
     Style::named(name).ok_or_else(|| Failure::internal(format!("unknown style {name}")))
 }
@@ -232,8 +233,7 @@ fn in_style(value: Value, style: &Style, is_json: bool) -> Result<Value> {
     }
 }
 
-/// Compares two rows by their first differing fields, with NULLs last. Fails with 42804 if corresponding fields have
-/// different types.
+/// Compares two rows field by field, with NULLs last. Fails with 42804 if corresponding fields have different types.
 pub(super) fn compared(a: &Record, b: &Record) -> Result<Ordering> {
     let (left, right) = (a.fields(), b.fields());
     let mismatch = |message| Err(Failure::new(SqlState::DatatypeMismatch, message));

@@ -12,15 +12,16 @@ use super::{Function, INT8, TEXT, TEXT_TYPE, arguments, row};
 use crate::catalog::Registry;
 use crate::name::{names_in, no_relation, relation_name, type_names};
 
-/// The function from a name to an OID.
+/// The name of the function that looks up an object's OID by its name, for `regclass` and similar types.
 pub const LOOKUP: &str = "registered_oid";
-/// The function from an OID to a name.
+/// The name of the function that looks up an object's name by its OID, for `regclass` and similar types.
 pub const NAME: &str = "registered_name";
 
 pub(super) const OIDS_TYPE: DataType = DataType::Array(nodedb_types::value::Element::Int8);
 pub(super) const OIDS: super::Argument = super::Argument::Is(OIDS_TYPE);
 
-/// Normalizes the name of an object to the spelling under which the binder lists it.
+/// Normalizes the name of a catalog object, as written for `regclass` or a similar type, to the spelling that the binder
+/// uses.
 pub fn canonical(registry: Registry, text: &str) -> Result<String> {
     let invalid = || Failure::new(SqlState::InvalidName, "invalid name syntax");
     Ok(match registry {
@@ -166,7 +167,7 @@ pub static PARTITION_KEY: Function = row(
 )
 .sees_null();
 
-/// The value of `ctid`, from a row's surrogate.
+/// The function that computes a row's `ctid` from its row id.
 pub static TID_OF_ROW: Function = row(
     "ctid",
     &[INT8],

@@ -360,7 +360,7 @@ pub(crate) fn ambiguous(name: &str, types: &[Option<DataType>]) -> Failure {
     ))
 }
 
-/// Whether an extension has a function with the name and the parameter types of a routine.
+/// Whether an extension has a function with the same name and parameter types as `routine`.
 pub fn has_function_like(package: &Package, routine: &Routine) -> bool {
     let built_in = |parameter: &Parameter| match parameter.declared {
         Declared::Is(data_type) => Some(data_type),

@@ -48,8 +48,8 @@ pub static FUSED_KEYS: Function = row(
 .variadic()
 .sees_null();
 
-/// The function that returns the position of the last row that a limit admits, but at least `least`. Its arguments are
-/// `(limit, offset, least)`. It returns NULL if there is no limit.
+/// The function that returns the position of the last row of a result page: `limit + offset`, but no less than `least`. Its
+/// arguments are `(limit, offset, least)`. It returns NULL if there is no limit.
 pub static PAGE_END: Function = row(
     "page_end",
     &[INT8, INT8, INT8],

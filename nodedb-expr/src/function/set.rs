@@ -181,8 +181,8 @@ const DUMP_SHAPE: &str = "st_dump.geom";
 
 pub type Columns = &'static [(&'static str, &'static str)];
 
-/// Looks up a set-returning function with several columns. Returns the name of each column and the single-column function
-/// that produces it. All of these functions return the same number of values.
+/// Looks up a set-returning function that has several result columns. For each column, it returns the column's name and the
+/// single-column function that produces it. These functions all return the same number of rows.
 pub fn record(name: &str) -> Option<Columns> {
     match name {
         "jsonb_each" => Some(&[("key", EACH_KEY), ("value", EACH_VALUE)]),
@@ -227,8 +227,8 @@ pub(super) const fn set(
     }
 }
 
-/// Iterates over the names and argument types of all set-returning functions. An entry for one column of a function has
-/// that function's name before a dot.
+/// Iterates over the names and argument types of all set-returning functions. If an entry produces one column of a
+/// multi-column function, its name starts with that function's name and a dot.
 pub fn set_functions() -> impl Iterator<Item = (&'static str, &'static [DataType])> {
     all().map(|f| (f.name, f.arguments))
 }

@@ -92,9 +92,9 @@ fn is_separator(c: char) -> bool {
     c.is_ascii_whitespace() || c.is_ascii_punctuation()
 }
 
-/// Consumes literal text at the start of a template: a whole quoted string, or else one character. Calls `push` for each
-/// character, and returns the rest of the template. A backslash escapes any character inside quotes, and a quote outside
-/// them.
+/// Consumes literal text at the start of a date or number template: a whole quoted string, or else one character. Calls
+/// `push` for each character, and returns the rest of the template. Inside quotes, a backslash escapes any character.
+/// Outside of them, it escapes only a quote.
 pub(super) fn literal<'t>(template: &'t str, mut push: impl FnMut(&'t str)) -> &'t str {
     let mut take = |text: &'t str| {
         let (first, rest) = text.split_at(text.chars().next().map_or(0, char::len_utf8));
@@ -150,7 +150,7 @@ fn parts(template: &str) -> Vec<Part<'_>> {
     all
 }
 
-/// The English ending of an ordinal number.
+/// Returns the English ordinal suffix of `n`, such as the "nd" of "2nd".
 pub(super) fn ordinal_ending(n: i64) -> &'static str {
     match (n.rem_euclid(100), n.rem_euclid(10)) {
         (11..=13, _) => "th",

@@ -104,9 +104,8 @@ impl Width {
         check_timestamp(start.ok_or_else(overflow)?)
     }
 
-    /// Returns the start of the bucket that contains the instant `at`, with buckets in the local time of `zone`. The result
-    /// is never after `at`: if a clock change makes the start occur twice and the second occurrence is after `at`, the
-    /// first is used.
+    /// Returns the start of the time bucket that contains the instant `at`. Buckets follow the local time of `zone`. If a
+    /// clock change makes the start occur twice, the result is never the occurrence after `at`.
     pub(crate) fn start_in(self, zone: &TimeZone, at: i64, origin: Option<i64>) -> Result<i64> {
         let origin = origin.map(|origin| zone.local(origin)).transpose()?;
         let local = zone.local(at)?;

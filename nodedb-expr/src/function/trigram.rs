@@ -124,8 +124,9 @@ pub(super) static FUNCTIONS: &[Function] = &[
     stable("show_limit", &[], F4, |_, e| Ok(Value::Float4(e.session.text.thresholds[0] as f32)), "`pg_trgm.similarity_threshold`"),
 ];
 
-/// The operators of `pg_trgm`. The binder chooses them itself, and passes the session's threshold to the Boolean ones. As
-/// ordinary overloads they would make literals and document fields next to `%` and `<->` resolve to text.
+/// The operators of `pg_trgm`. The binder chooses them specially, and passes the session's similarity threshold to the
+/// Boolean ones. They are not ordinary overloads, because literals and document fields next to `%` and `<->` would then
+/// resolve to text.
 #[rustfmt::skip]
 pub static OPERATORS: &[Function] = &[
     row("%", &[TEXT, TEXT, FLOAT8], B, |v| Whole.reaches(v, false), "`similarity` reaches the session's threshold"),
@@ -140,8 +141,8 @@ pub static OPERATORS: &[Function] = &[
     row("<->>>", &[TEXT, TEXT], F4, |v| StrictWord.distance(v, true), "`<<<->` with the operands swapped"),
 ];
 
-/// The internal function that returns one of the session's trigram similarity thresholds. Its argument is the position of
-/// that threshold.
+/// The internal function that returns one of the session's three trigram similarity thresholds. Its argument is an index
+/// into `TextSettings::THRESHOLDS`.
 pub static THRESHOLD: Function = stable(
     "trigram_threshold",
     &[INT4],

@@ -21,8 +21,8 @@ const TZ: DataType = DataType::TimestampTz;
 const MOMENTS_TYPE: DataType = DataType::Array(Element::TimestampTz);
 const MOMENTS: Argument = Argument::Is(MOMENTS_TYPE);
 
-/// Returns the name of the variant of `function` that works in the session's time zone instead of UTC, if there is one. The
-/// variant takes the same arguments (a timestamp before an interval), followed by the zone's name.
+/// Returns the name of the variant of `function` that uses the session's time zone instead of UTC, if there is one. The
+/// variant takes the zone's name as an extra last argument. A timestamp argument must come before an interval.
 pub fn counterpart(function: &Function) -> Option<&'static str> {
     if !function.arguments.contains(&TIMESTAMPTZ) {
         return None;
@@ -69,9 +69,9 @@ pub(super) fn offset(interval: Interval) -> Result<TimeZone> {
         })
 }
 
-/// Adds an interval to a `timestamptz` in `zone`, or subtracts it if `sign` is -1. Months and days follow the local
-/// calendar, so a day may have 23 hours. As in PostgreSQL, each step is converted back to an instant, which may shift the
-/// local time that the step computed.
+/// Adds an interval to a `timestamptz`, or subtracts it if `sign` is -1. Months and days follow the calendar of `zone`, so
+/// a day may have 23 hours. As in PostgreSQL, the months are added first and then the days, and a clock change can shift
+/// the local time after each step.
 pub fn add_in(zone: &TimeZone, moment: i64, interval: Interval, sign: i64) -> Result<i64> {
     let none = Interval {
         months: 0,
@@ -282,8 +282,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     ),
 ];
 
-/// For a function that accepts any type and returns text or JSON, returns the name of the function that first renders its
-/// `timestamptz` arguments in the session's zone. `None` for other functions.
+/// Returns the name of the helper function that renders the `timestamptz` arguments of `function` in the session's time
+/// zone. Only functions that accept any type and return text or JSON need one. `None` for all others.
 pub fn shown_for(function: &Function) -> Option<&'static str> {
     use super::Returns::Is;
     let is_any = |a: &Argument| matches!(a, Argument::Any | Argument::Array);

@@ -109,7 +109,8 @@ pub(super) fn routines() -> impl Iterator<Item = &'static Arc<Routine>> {
     ROUTINES.iter()
 }
 
-/// Whether the function of this name has no arguments, so that it can be read like a view of `pg_catalog`.
+/// Whether `name` is a built-in event function without arguments. Such a function can be queried like a view of
+/// `pg_catalog`.
 pub fn is_listing(name: &str) -> bool {
     FUNCTIONS
         .iter()

@@ -297,14 +297,15 @@ impl Routine {
         crate::oid::collection_oid(self.id)
     }
 
-    /// The SQL texts that were bound when it was created: the defaults of its parameters, and an unquoted body.
+    /// Returns the routine's SQL texts whose names were resolved at creation: its parameter defaults, and its body if that
+    /// is unquoted.
     pub fn bound_texts(&self) -> impl Iterator<Item = &str> {
         let parameters = self.parameters.iter();
         let defaults = parameters.filter_map(|parameter| parameter.default.as_deref());
         defaults.chain((self.form != Form::Quoted).then_some(&*self.source))
     }
 
-    /// The tables, views and types that its signature or an unquoted body names.
+    /// Returns the tables, views and types that the routine depends on through its signature or its unquoted body.
     pub fn required_relations(&self) -> impl Iterator<Item = &RelationName> {
         let parameters = self.parameters.iter().map(|p| &p.declared);
         let named = parameters
@@ -337,7 +338,7 @@ pub struct Callee {
     pub returns: DataType,
     /// The fields that a result must have. Empty for a scalar, and for a record of unknown shape.
     pub columns: Vec<(String, DataType)>,
-    /// A cache of the body as its language has compiled it for this call site's types.
+    /// A cache of the routine's body, compiled for the types of this call site.
     pub compiled: Compiled,
 }
 

@@ -9,7 +9,8 @@ use super::{Routine, RoutineKind};
 use crate::volatility::Volatility;
 
 impl Routine {
-    /// Applies the options of `CREATE` or `ALTER`. Settings have their canonical names and values already.
+    /// Applies the options of a `CREATE` or `ALTER` statement to the routine. The names and values in `SET` options must
+    /// already be canonical.
     pub fn set_options(&mut self, options: &[RoutineOption]) -> Result<()> {
         for (at, option) in options.iter().enumerate() {
             if options[..at]

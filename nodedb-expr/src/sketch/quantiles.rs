@@ -73,7 +73,8 @@ impl Quantiles {
         self.count = self.count.saturating_add(other.count);
     }
 
-    /// The smallest value such that at least `part` (from 0 to 1) of all values are not greater; `None` without values.
+    /// Estimates the percentile `part`, from 0 to 1: the smallest value that is greater than or equal to that fraction of
+    /// all values. Returns `None` if the sketch is empty.
     pub fn at(&self, part: f64) -> Option<f64> {
         let rank = ((self.count as f64 * part).ceil() as u64).clamp(1, self.count.max(1));
         let mut seen = 0u64;

@@ -10,7 +10,7 @@ use nodedb_types::{Result, budget};
 
 use super::Parts;
 
-/// The mean radius of WGS 84, metres.
+/// The mean radius of the earth in WGS 84, in metres.
 pub(crate) const RADIUS: f64 = 6_371_008.771_415_059;
 /// Work of one geodesic.
 const UNITS: usize = 100;
@@ -27,7 +27,7 @@ impl Earth {
         Earth(if is_ellipsoid { &ELLIPSOID } else { &SPHERE })
     }
 
-    /// Metres from `a` to `b`, and the direction at `a` in degrees clockwise from north.
+    /// Returns the distance from `a` to `b` in metres, and the bearing at `a` in degrees clockwise from north.
     pub(crate) fn course(self, a: Coord, b: Coord) -> (f64, f64) {
         budget::spend(UNITS);
         let (metres, azimuth, _, _): (f64, f64, f64, f64) = self.0.inverse(a.y, a.x, b.y, b.x);

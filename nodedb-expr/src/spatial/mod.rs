@@ -61,7 +61,7 @@ pub(crate) fn dimension(shape: &Shape) -> i32 {
     }
 }
 
-/// The direct members of a collection or multi-geometry. Another shape is its own member.
+/// Returns the direct members of a geometry collection or multi-geometry. Any other shape is returned as the only member.
 pub(crate) fn members(shape: Shape) -> Vec<Shape> {
     match shape {
         Shape::MultiPoint(all) => all.into_iter().map(Shape::Point).collect(),

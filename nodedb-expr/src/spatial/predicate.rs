@@ -45,12 +45,12 @@ impl Predicate {
         })
     }
 
-    /// Whether it has a distance as its third argument.
+    /// Whether the spatial predicate takes a distance as its third argument.
     pub fn takes_distance(self) -> bool {
         self.question == Question::Near
     }
 
-    /// Whether it fails for shapes of different reference systems.
+    /// Whether the spatial predicate fails if its two shapes have different SRIDs.
     pub fn checks_srids(self) -> bool {
         self.question != Question::Boxes
     }

@@ -38,7 +38,7 @@ fn from_mercator(c: Coord) -> Result<Coord> {
     Ok((wrapped(x).to_degrees(), y.sinh().atan().to_degrees()).into())
 }
 
-/// `ST_Transform`.
+/// Computes `ST_Transform`: converts a geometry to the reference system `srid`.
 pub(crate) fn transformed(geometry: &Geometry, srid: i32) -> Result<Geometry> {
     let shape = match (geometry.srid(), srid) {
         (_, ..=0) => return Err(invalid(format!("{srid} is an invalid target SRID"))),
@@ -84,8 +84,8 @@ pub(crate) struct Local {
 }
 
 impl Local {
-    /// Creates a projection that is centred on `shapes`. A result may reach `margin` metres beyond them. Fails with 0A000
-    /// if that area approaches a hemisphere.
+    /// Creates a local map projection that is centred on `shapes`. It covers the shapes and `margin` metres around them.
+    /// Fails with 0A000 if that area approaches a hemisphere.
     pub(crate) fn around(shapes: &[&Geometry], margin: f64) -> Result<Local> {
         let all = shapes.iter().flat_map(|shape| vertices(shape.shape()));
         let all: Vec<Vector> = all.map(sphere::vector).collect();

@@ -117,7 +117,7 @@ pub(crate) fn lexeme(dictionary: Dictionary, token: &str) -> Option<String> {
     }
 }
 
-/// The dictionary of a configuration for a kind of token; `None` if the token is ignored.
+/// Returns the dictionary that a text search configuration uses for a kind of token, or `None` if it ignores such tokens.
 pub(crate) fn for_kind(configuration: Dictionary, kind: Kind) -> Option<Dictionary> {
     Some(match kind {
         Kind::Blank | Kind::Tag | Kind::Protocol | Kind::Entity => return None,

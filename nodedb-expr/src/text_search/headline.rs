@@ -150,7 +150,7 @@ struct Text<'a> {
     options: &'a Options,
 }
 
-/// The headline of one text. An empty query matches nothing.
+/// Computes `ts_headline` for one text. An empty query matches nothing.
 pub(crate) fn headline(
     configuration: Dictionary,
     text: &str,

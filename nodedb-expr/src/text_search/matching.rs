@@ -122,7 +122,7 @@ pub(super) fn matched(lexemes: &[Lexeme<'_>], term: &Term) -> std::ops::Range<us
     first..first + count
 }
 
-/// `document @@ query`.
+/// Evaluates `document @@ query`: whether a `tsvector` satisfies a `tsquery`.
 pub(crate) fn matches(document: Document<'_>, query: &Node) -> bool {
     let lexemes: Vec<Lexeme<'_>> = document.lexemes().collect();
     holds(query, &|term| {
@@ -139,8 +139,8 @@ pub(crate) fn matches(document: Document<'_>, query: &Node) -> bool {
     })
 }
 
-/// Records which items of a document each query term matches, so that many parts of the document can be tested against the
-/// query.
+/// Records where each term of a `tsquery` matches in a document, so that many ranges of the document can be tested against
+/// the query.
 pub(super) struct Hits<'q> {
     query: &'q Node,
     /// By the address of the term: the number of each item, ascending, and its position.
@@ -163,7 +163,7 @@ impl<'q> Hits<'q> {
             .push((item, position));
     }
 
-    /// Whether the items from `first` to `last` satisfy the query by themselves.
+    /// Whether the document's items from `first` to `last`, inclusive, are enough to satisfy the query.
     pub(super) fn cover(&self, first: usize, last: usize) -> bool {
         holds(self.query, &|term| {
             let all = self

@@ -21,7 +21,7 @@ use nodedb_types::datatype::table::regconfig::REGCONFIG;
 pub struct TextSettings {
     /// `default_text_search_config`, a `regconfig`.
     pub configuration: Value,
-    /// The values of [`TextSettings::THRESHOLDS`].
+    /// The session's three trigram similarity thresholds, in the order of [`TextSettings::THRESHOLDS`].
     pub thresholds: [f64; 3],
 }
 

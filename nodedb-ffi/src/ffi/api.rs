@@ -229,9 +229,9 @@ pub extern "C" fn ndb_query(
     })
 }
 
-/// Starts a LIVE SELECT in a separate session, so the connection stays free. `result` is required. Each of its rows is an
-/// event: the columns event, row_id, after_id and others come first, then the columns of the query. Freeing the result ends
-/// the query.
+/// Starts a LIVE SELECT in a separate session, so the connection stays free. `result` is required, and freeing it ends the
+/// query. Each row of the result is an event. The event's own columns, such as event, row_id and after_id, come before the
+/// columns of the query.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_live(
     connection: ConnectionHandle,
@@ -255,7 +255,8 @@ pub extern "C" fn ndb_live(
     })
 }
 
-/// Reads rows by their primary key, which has one column. `columns` is NULL for all, or names followed by NULL.
+/// Reads rows by primary key. The key must have a single column. `columns` is a NULL-terminated array of column names, or
+/// NULL for all columns.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_get(
     connection: ConnectionHandle,
@@ -275,8 +276,8 @@ pub extern "C" fn ndb_get(
     })
 }
 
-/// Inserts or replaces rows, all or none. `columns` are names followed by NULL; the other columns get their defaults.
-/// `values` holds one row after the other, `count` values in all.
+/// Inserts or replaces rows atomically. `columns` is a NULL-terminated array of column names; the other columns get their
+/// defaults. `values` holds the rows one after the other, and `count` is the total number of values.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_put(
     connection: ConnectionHandle,
@@ -508,7 +509,8 @@ pub extern "C" fn ndb_result_cancel(result: ResultHandle) {
     let _ = guarded(|| result.get().map(|reader| reader.answer.cancel()));
 }
 
-/// Frees a result. A request that has not ended is cancelled, so wait for a write first. NULL is allowed.
+/// Frees a result, and cancels its request if that is still running. So wait for a write to end before you free its result.
+/// NULL is allowed.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_result_free(result: ResultHandle) {
     // There is nobody to tell of a failure.

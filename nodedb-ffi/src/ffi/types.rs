@@ -44,7 +44,7 @@ pub const NDB_BYTES: c_int = 5;
 /// The kind of an ndb_value that is a vector: `length` floats at `data`.
 pub const NDB_VECTOR: c_int = 6;
 
-/// A parameter. The call that takes it copies its data.
+/// The value of a statement parameter. A function that receives it copies the data.
 #[repr(C)]
 pub struct ndb_value {
     pub kind: c_int,
@@ -52,7 +52,7 @@ pub struct ndb_value {
     pub real: f64,
     pub data: *const c_void,
     pub length: usize,
-    /// NULL, or the type of an NDB_TEXT by its name in pg_type, such as "numeric" or "timestamptz".
+    /// The SQL type of an NDB_TEXT value, by its name in pg_type, such as "numeric" or "timestamptz". It may be NULL.
     pub type_name: *const c_char,
 }
 

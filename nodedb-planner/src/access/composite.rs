@@ -31,9 +31,9 @@ fn calls_of(scan: &Scan, conditions: &[Expr]) -> Vec<Option<Call>> {
     conditions.iter().map(call).collect()
 }
 
-/// Finds the composite index that answers the most `conditions`, on several of its columns. Returns its source and the
-/// positions of the conditions that it answers. The source is false where a condition is unknown, so use it only where
-/// unknown counts as false.
+/// Finds the composite index that answers the most `conditions`, using at least two of its columns. Returns the index
+/// source and the positions of the answered conditions. The source treats an unknown (NULL) condition as false, so use it
+/// only where that is correct.
 pub(super) fn together(scan: &Scan, conditions: &[Expr]) -> Result<Option<(Source, Vec<usize>)>> {
     if conditions.len() < 2 || indexes(scan).next().is_none() {
         return Ok(None);

@@ -61,8 +61,8 @@ impl<'a> IndexedExpressions<'a> {
         }
     }
 
-    /// Rewrites one of the query's conditions to read indexed expressions from their hidden columns. A condition that is
-    /// part of a partial index's predicate does not use partial indexes, because their column is NULL where the predicate
+    /// Rewrites a query condition to read indexed expressions from their hidden columns. Partial indexes are not used if
+    /// the condition is part of a partial index's predicate. The hidden column of such an index is NULL where its predicate
     /// is false.
     pub(crate) fn term(&self, e: Expr) -> Expr {
         let mut conditions = self.partial.iter().flat_map(|partial| &partial.condition);

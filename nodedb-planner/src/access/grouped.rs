@@ -23,7 +23,7 @@ use super::{Chain, Sources, chain_of, get_of, is_outside};
 /// An aggregation that is pushed down to the cores: the set query that returns partial aggregates, and the columns from
 /// which each aggregate call is finished.
 pub struct Grouped {
-    /// The scan's number.
+    /// The id of the table scan whose rows are aggregated.
     pub scan_id: u32,
     pub query: SetQuery,
     /// The partial-aggregate columns of each aggregate call, in the order of the calls.
@@ -40,7 +40,8 @@ pub struct States {
     pub value: Option<usize>,
 }
 
-/// The grouping of `input` by `keys` as a set query; `None` where the cores cannot compute it.
+/// Plans the aggregation of `input` by `keys` as a set query that runs on the cores. Returns `None` if the cores cannot
+/// compute it.
 pub fn grouped(
     input: &Rel,
     keys: &[Expr],
@@ -109,8 +110,8 @@ pub fn grouped(
     }))
 }
 
-/// The keys of a grouping set that the cores group by and send. Constants, such as the marks of `GROUPING()`, are
-/// filled in afterwards.
+/// Returns the positions of the non-constant keys of a grouping set. The cores group by only these keys. Constant keys,
+/// such as the markers for `GROUPING()`, are filled in afterwards.
 pub fn varying<'a>(keys: &'a [Expr], set: &'a [usize]) -> impl Iterator<Item = usize> + 'a {
     let positions = set.iter().copied();
     positions.filter(|at| keys[*at].constant().is_none())

@@ -28,7 +28,7 @@ pub struct KeyRead {
     shown: Option<Arc<[usize]>>,
 }
 
-/// A whole key whose values are parameters or constants, each with the type of its column.
+/// A complete primary key, given as one parameter or constant for each key column, with the column's type.
 pub struct FixedKey(Vec<(Expr, DataType)>);
 
 impl FixedKey {

@@ -42,7 +42,7 @@ fn indexes(scan: &Scan, column: usize) -> impl Iterator<Item = &Index> {
     all.filter(move |index| index.method == "btree" && index.columns.first() == Some(&column))
 }
 
-/// Whether the entries of an index have the values of these columns.
+/// Whether an index stores the values of all these columns, so that it can serve an index-only read.
 pub fn covers(scan: &Scan, index: IndexId, columns: &[usize]) -> bool {
     let found = scan.indexes.iter().find(|known| known.id == index);
     found.is_some_and(|index| {
@@ -89,8 +89,8 @@ impl Lookup {
             .or_else(|| Lookup::of(scan, column))
     }
 
-    /// Returns the largest number of keys for which lookups are cheaper than scanning the table's `rows`. `is_selective`
-    /// means that the keys probably match only some of the rows.
+    /// Returns the largest number of keys for which lookups are cheaper than a full scan. `rows` is the table's row count.
+    /// `is_selective` means that the keys probably match only some of the rows.
     pub fn keys_max(self, scan: &Scan, rows: Option<u64>, is_selective: bool) -> usize {
         let shards = u64::from(scan.shards.map_or(1, |(shards, _)| shards));
         let speed = match scan.collection.engine.has_columns() {
@@ -142,7 +142,8 @@ pub fn keys_of_values<'v>(
     SortedKeys::of_values(&own).map(Some)
 }
 
-/// Moves the only lookup of a query to an index that has all the columns that the query reads, if there is one.
+/// If the query has a single lookup by a list of values, switches that lookup to a covering index. Does nothing if no index
+/// has all the columns that the query reads.
 pub(crate) fn prefer_covering(scan: &Scan, query: &mut SetQuery) {
     let Some(at) = query.sole_lookup() else {
         return;

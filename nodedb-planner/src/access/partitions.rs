@@ -258,7 +258,7 @@ fn ranges(term: &Expr, key: &Expr, is_whole: bool) -> Option<Vec<KeyRange>> {
     }
 }
 
-/// Translates an index request (`extra`) of a partitioned table's scan into the request for one leaf partition.
+/// Adapts a text search (`extra`) on a partitioned table to one leaf partition and that partition's index.
 pub fn leaf_extra(root: &Scan, leaf: &Leaf, extra: &Extra) -> Result<Extra> {
     // Each partition has statistics of its own, so their scores are not comparable.
     if extra.is_score() {

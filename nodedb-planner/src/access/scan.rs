@@ -27,12 +27,13 @@ pub struct ScanRequest<'a> {
     pub scan: &'a Scan,
     pub conjuncts: Vec<Expr>,
     pub order: Order,
-    /// The expression that the ranking computes.
+    /// The score or distance expression by which the scan's rows are ranked, if any.
     pub ranked: Option<Expr>,
     pub limit: Option<u64>,
 }
 
-/// Plans a chain as one set query. Returns `None` if the cores cannot produce the chain's order.
+/// Plans a single-table query ([`Chain`]) as one set query. Returns `None` if the cores cannot produce the requested row
+/// order.
 pub fn plan_scan(chain: &Chain, shown: &[Expr]) -> Result<Option<ScanPlan>> {
     let limited = chain.limit.is_some();
     let indexed = IndexedExpressions::of(&chain.scan, &chain.conjuncts);
@@ -296,7 +297,8 @@ impl ScanRequest<'_> {
     }
 }
 
-/// The hints of a query for the rows of `scan` that meet these conditions.
+/// Builds the execution hints for a set query on `scan` with these conditions. They let queries that need the same row set
+/// share it.
 pub(super) fn hints_of(scan: &Scan, conjuncts: &[Expr]) -> Hints {
     Hints {
         shared: shared_set(scan, conjuncts),

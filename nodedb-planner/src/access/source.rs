@@ -346,7 +346,7 @@ impl<'a> Sources<'a> {
         })))
     }
 
-    /// The source that answers a condition by the key or an index, if there is one.
+    /// Returns a source that evaluates the condition `e` through the primary key or an index, or `None` if neither can.
     pub(crate) fn index_source(&self, e: &Expr) -> Result<Option<Source>> {
         if let Expr::Column { id, .. } = e
             && let Some(extra) = self.extra(*id)
@@ -420,8 +420,8 @@ impl<'a> Sources<'a> {
         }))
     }
 
-    /// Returns the position of the source that computes a `text_match` which is used as a result column. `None` if the
-    /// search query is NULL, which makes the match unknown for every row.
+    /// Returns the position of the source that computes the `text_match` in result column `id`. Returns `None` if the
+    /// search query is NULL, because the match is then unknown for every row.
     pub(crate) fn truth(&mut self, id: ColumnId) -> Result<Option<usize>> {
         let Some(extra) = self.extra(id) else {
             return Ok(None);

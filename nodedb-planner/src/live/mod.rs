@@ -31,7 +31,7 @@ pub struct LivePlan {
     pub tables: Vec<(CollectionId, Vec<Clause>)>,
     /// The row-by-row test, if changed rows can be tested without running the whole query again.
     pub rows: Option<Arc<RowQuery>>,
-    /// The result columns that identify a row from one run to the next. `None`: all of them.
+    /// The result columns that identify a row from one run of the live query to the next. `None` means all columns.
     pub identity: Option<Arc<[usize]>>,
     /// Whether the query must be polled. Its result can then change without a write to its tables, because it depends on
     /// the clock or on data that a function reads.

@@ -24,7 +24,7 @@ use nodedb_types::{DataType, Result, Value, budget};
 use crate::access::{Chain, extra_call, plan_chain};
 use crate::plan::{Plan, Projection};
 
-/// The test of one row against a text query.
+/// A full-text search condition of a live query, prepared for testing single rows.
 pub(super) struct TextTest {
     pub columns: Vec<usize>,
     pub analyzer: Arc<Analyzer>,
@@ -165,7 +165,7 @@ impl RowQuery {
         budget::scope(|| plan_chain(&self.chain, &self.keyed, &Given::new(&[], environment)))
     }
 
-    /// Whether another binding of the same statement gives the same rows.
+    /// Whether `other`, another binding of the same live query, is certain to produce the same rows.
     pub fn is_same(&self, other: &RowQuery) -> bool {
         let (mine, theirs) = (&self.chain.scan, &other.chain.scan);
         let same_extra = |(a, b): (&Extra, &Extra)| a.is_equivalent(b);

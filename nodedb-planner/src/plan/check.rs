@@ -18,7 +18,7 @@ use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState
 
 use super::failing_row;
 
-/// The kind of rows of a write to which a check condition applies.
+/// The kinds of rows that a write checks against row policies and view check options.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Checked {
     /// The rows that an `INSERT` proposes, whether they conflict or not.
@@ -68,13 +68,13 @@ impl Violation {
 
 pub struct CheckQuery {
     pub rows: Checked,
-    /// The query that finds a violating row: a chain of operators over a placeholder for the written rows. It returns the
-    /// table's columns, followed by an index into `violations`.
+    /// The query that finds a written row which violates a row policy or check option. It reads the written rows through a
+    /// placeholder table. It returns the table's columns, followed by an index into `violations`.
     pub query: Query,
     pub violations: Vec<Violation>,
 }
 
-/// The check queries of one execution of a write.
+/// The queries that check the rows of one write against row policies and view check options.
 pub struct CheckQueries {
     pub queries: Arc<[CheckQuery]>,
     pub collection: Arc<Collection>,

@@ -41,7 +41,8 @@ pub struct LockPlan {
 const READ_AHEAD: u64 = 32;
 
 impl LockPlan {
-    /// How many rows the first read asks for, so that `wanted` can be locked.
+    /// Returns the number of rows to read first in order to lock `wanted` rows. With `SKIP LOCKED` it may be more than
+    /// `wanted`.
     pub fn first_read(&self, wanted: u64) -> u64 {
         match self.waiting == LockWaiting::Skip && !self.query.rel.is_volatile() {
             true => wanted.saturating_add(READ_AHEAD),
@@ -49,7 +50,7 @@ impl LockPlan {
         }
     }
 
-    /// The columns that the client asked for.
+    /// Returns the batch with only the columns that the client selected.
     pub fn shown(&self, batch: &RecordBatch) -> Result<RecordBatch> {
         let columns: Vec<usize> = (0..self.shown).collect();
         batch

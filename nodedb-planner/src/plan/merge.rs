@@ -59,7 +59,7 @@ impl Merge {
         take_record_batch(batch, &indices).map_err(internal)
     }
 
-    /// Merges the batches of several streams, each in order, keeping `limit` rows.
+    /// Merges several sorted streams of batches into one sorted result of at most `limit` rows.
     pub fn merge(
         &self,
         streams: Vec<Vec<RecordBatch>>,
@@ -103,9 +103,8 @@ impl Merge {
         interleave(&all, &picks)
     }
 
-    /// Merges the next batch of each stream, and stops when one of the batches is used up, because that stream's next rows
-    /// may sort before the remaining ones. No batch may be empty. Returns the merged rows, and the number of rows taken
-    /// from each batch.
+    /// Merges `heads`, one non-empty batch from each sorted stream. It stops as soon as one batch is used up, because that
+    /// stream's next batch may hold earlier rows. Returns the merged rows, and the number of rows taken from each batch.
     pub fn first(&self, heads: &[RecordBatch]) -> Result<(Vec<RecordBatch>, Vec<usize>)> {
         if let [head] = heads {
             return Ok((vec![head.clone()], vec![head.num_rows()]));

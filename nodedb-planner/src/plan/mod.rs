@@ -46,8 +46,8 @@ pub enum Plan {
     Lock(Box<LockPlan>),
 }
 
-/// The plan of a read by full primary key. Control splits `get.keys` by core, concatenates the replies in the order of the
-/// keys (or in any order when there is no single key), and applies the projection.
+/// The plan of a read by full primary key. The control plane splits `get.keys` by core, concatenates the replies and
+/// applies the projection. The rows keep the order of the keys; without a single key, any order is allowed.
 pub struct GetPlan {
     pub collection: Arc<Collection>,
     pub get: Get,

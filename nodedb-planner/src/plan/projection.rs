@@ -110,7 +110,7 @@ impl Projection {
         self.cost
     }
 
-    /// Whether it calls sequences or takes locks.
+    /// Whether the projection calls sequence functions or takes locks.
     pub fn has_effects(&self) -> bool {
         self.expressions.iter().any(|e| e.sequence_calls() > 0)
     }
@@ -121,15 +121,16 @@ impl Projection {
         self.expressions.iter().all(is_column)
     }
 
-    /// Whether it shows an input column more than once, so that a result row can be much larger than a stored one.
+    /// Whether the projection returns an input column more than once. A result row can then be much larger than the stored
+    /// row.
     pub fn repeats_columns(&self) -> bool {
         let mut seen = std::collections::BTreeSet::new();
         let is_repeated = |e: &Expr| matches!(e, Expr::Column { id, .. } if !seen.insert(*id));
         self.expressions.iter().any(is_repeated)
     }
 
-    /// The result rows of a batch, typed as `nodedb_types::arrow_map` maps the columns.
-    /// Fails with the SQLSTATE of the expression that fails.
+    /// Computes the result rows for a batch. Their Arrow types follow `nodedb_types::arrow_map`. If an expression fails,
+    /// this fails with the same SQLSTATE.
     pub fn apply(&self, batch: &RecordBatch) -> Result<RecordBatch> {
         budget::scope(|| self.compute(batch))
     }

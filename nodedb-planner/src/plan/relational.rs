@@ -20,7 +20,8 @@ impl RelationalPlan {
         self.query.rel.calls_routine()
     }
 
-    /// Whether the plan only computes one row of routine calls, with little other work. It then needs no thread of its own.
+    /// Whether the plan is a select list without `FROM` that calls routines and does little else. Such a plan needs no
+    /// thread of its own.
     pub fn is_only_calls(&self) -> bool {
         let expressions = one_row(self).unwrap_or_default();
         let mut all = expressions.iter().map(|(_, e)| e);

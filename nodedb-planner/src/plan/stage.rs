@@ -17,14 +17,15 @@ use nodedb_types::{Collection, DataType, Index, Result, ShardId, Value, key};
 use super::Returning;
 use super::write::{Staged, affected_twice, expected, types};
 
-/// The watched values of one row before and after a statement. Other keys may depend on these values.
+/// One row's values in the watched columns, before and after a statement. Watched columns are those that unique or foreign
+/// keys depend on.
 #[derive(Debug)]
 pub struct Change {
     pub before: Option<Watched>,
     pub after: Option<Watched>,
 }
 
-/// A row's key, and its values in the columns that are watched.
+/// A row's primary key, and its values in the watched columns (those that unique or foreign keys depend on).
 #[derive(Debug, Clone)]
 pub struct Watched {
     pub key: Box<[u8]>,
@@ -32,7 +33,8 @@ pub struct Watched {
 }
 
 impl Watched {
-    /// Returns the row's values of `columns`, a subset of the `watched` columns. `None` if one of the values is NULL.
+    /// Returns the row's values in `columns`, or `None` if one of them is NULL. `watched` lists the columns that this row
+    /// holds, and must include `columns`.
     pub fn known(&self, watched: &[usize], columns: &[usize]) -> Option<Vec<&Value>> {
         let value = |column: &usize| {
             let at = watched.iter().position(|w| w == column)?;
@@ -41,7 +43,7 @@ impl Watched {
         columns.iter().map(value).collect()
     }
 
-    /// Returns the row's values of `columns`, a subset of the `watched` columns.
+    /// Returns the row's values in `columns`. `watched` lists the columns that this row holds, and must include `columns`.
     pub fn of(&self, watched: &[usize], columns: &[usize]) -> Vec<Value> {
         let value = |column: &usize| {
             self.values
@@ -98,8 +100,8 @@ impl Arbiters {
     }
 }
 
-/// Returns the columns that control reads from existing rows before it stages a write: surrogate, version, key, shard, then
-/// every table column.
+/// Returns the columns that the control plane reads from existing rows before it stages a write. They are the row id
+/// (surrogate), version, key and shard, followed by every table column.
 pub fn existing_output(collection: &Collection) -> Arc<[OutputColumn]> {
     [
         OutputColumn::Surrogate,
@@ -155,7 +157,8 @@ fn read_existing(
     Ok(found)
 }
 
-/// The context in which control applies writes by key to the existing rows, to compute the rows to stage.
+/// The context in which the control plane applies writes by primary key to existing rows, as a core would. The results are
+/// the rows to stage in the transaction.
 pub struct Staging<'a> {
     pub collection: &'a Collection,
     /// The current time in microseconds since 1970. Rows that have expired by then count as absent.
@@ -163,7 +166,8 @@ pub struct Staging<'a> {
     pub returning: Option<&'a Returning>,
     /// The columns whose old and new values must be reported.
     pub watched: &'a [usize],
-    /// The arbiter indexes of `ON CONFLICT`, each with the existing rows that already hold the new rows' entries.
+    /// The unique indexes in which `ON CONFLICT` looks for conflicts. For each index, a map gives the existing rows that
+    /// conflict with the new rows.
     pub arbiters: Option<(&'a Arbiters, Vec<Taken>)>,
 }
 

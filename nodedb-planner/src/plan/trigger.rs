@@ -105,7 +105,7 @@ impl PlannedTrigger {
     }
 }
 
-/// A batch of rows whose values have these types.
+/// Builds an Arrow batch from rows of values. `types` are the types of the columns.
 pub fn batch_of<'a>(
     types: impl IntoIterator<Item = DataType>,
     rows: impl IntoIterator<Item = impl IntoIterator<Item = &'a Value>>,
@@ -185,7 +185,7 @@ impl RowSink {
         }
     }
 
-    /// The version of an existing row that was read; `None` for a new row.
+    /// Returns the row version that was read for input row `row`, as a lock request. Returns `None` for a row to insert.
     pub fn version(&self, batch: &RecordBatch, row: usize) -> Result<Option<LockRow>> {
         if self.event(batch, row) == Event::Insert {
             return Ok(None);
@@ -278,7 +278,7 @@ impl RowSink {
     }
 }
 
-/// The version that a staged row replaces; `None` for a new row.
+/// Returns the row version that a staged row replaces, as a lock request. Returns `None` for a new row.
 pub fn version_of(row: StagedRow) -> Option<LockRow> {
     let Expected::Version { surrogate, version } = row.expected else {
         return None;

@@ -49,7 +49,8 @@ pub struct WritePlan {
     pub collection: Arc<Collection>,
     pub returning: Option<Arc<Returning>>,
     pub source: WriteSource,
-    /// The columns whose old and new values control must track, because other keys depend on them. It may be empty.
+    /// The columns that unique or foreign keys depend on. The control plane must track their old and new values. The list
+    /// may be empty.
     pub watched: Arc<[usize]>,
     pub arbiters: Option<Arbiters>,
     /// Whether the write has `ON CONFLICT DO UPDATE … WHERE`, which locks a row before it tests the condition.
@@ -61,7 +62,7 @@ pub struct WritePlan {
 }
 
 impl WritePlan {
-    /// Whether control must compute the written rows itself, because it needs their values.
+    /// Whether the control plane needs the values of the written rows, and so must compute these rows itself.
     pub fn is_tracked(&self) -> bool {
         !self.watched.is_empty() || self.check_queries.is_some() || self.collection.is_partitioned()
     }
@@ -97,7 +98,8 @@ pub struct Returning {
     pub output: Arc<[OutputColumn]>,
     /// The `RETURNING` expressions, over the columns of `output`.
     pub projection: Arc<Projection>,
-    /// Set if `RETURNING` calls routines. It computes the final result from the output of `projection`, after the write.
+    /// The second stage of a `RETURNING` list that calls routines. It runs after the write, and computes the final result
+    /// from the output of `projection`. `None` if no routine is called.
     pub calls: Option<Projection>,
 }
 
@@ -135,7 +137,7 @@ pub struct Staged {
     pub affected: u64,
     /// Result rows of `RETURNING`.
     pub returning: Option<RecordBatch>,
-    /// The old and new values of the watched columns in the changed rows.
+    /// The old and new values of each changed row, in the columns that unique or foreign keys depend on.
     pub changes: Vec<Change>,
     /// The rows that an upsert conflicted with but left unchanged. They must be locked in the version that was read.
     pub unchanged: Vec<LockRow>,
@@ -230,7 +232,8 @@ impl Sink {
         }
     }
 
-    /// Drops or refuses each write whose key duplicates that of an earlier write of the statement.
+    /// Handles writes of one statement that have the same primary key: a later duplicate is dropped or fails. Returns the
+    /// writes unchanged if `ON CONFLICT` also checks other unique indexes.
     pub fn check_distinct(&self, writes: Vec<RowWrite>) -> Result<Vec<RowWrite>> {
         // They are told apart row by row then.
         if let SinkKind::Insert {
@@ -470,7 +473,7 @@ impl Sink {
     }
 }
 
-/// The columns that say which row version was read.
+/// A view of a batch's leading columns, which identify the version of each row that was read.
 pub(super) struct Identity<'a> {
     batch: &'a RecordBatch,
 }

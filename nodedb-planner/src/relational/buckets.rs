@@ -10,7 +10,8 @@ const MARGIN_US: i64 = 4 * DAY_US;
 /// Times and widths beyond this are left alone, so that no sum overflows and none is infinite.
 const MICROS_MAX: i64 = 1 << 57;
 
-/// The conditions on `t` that follow from a comparison of `time_bucket(width, t)` or `date_trunc(unit, t)` with a constant.
+/// Derives range conditions on a time column `t` from a comparison of `time_bucket(width, t)` or `date_trunc(unit, t)` with
+/// a constant.
 pub(super) fn implied(condition: &Expr) -> Option<Vec<Expr>> {
     let Expr::Compare(op, bucket, bound) = condition else {
         return None;

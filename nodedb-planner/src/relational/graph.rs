@@ -61,15 +61,15 @@ impl Graph {
         columns.iter().map(|(_, t)| (self.fresh(), *t)).collect()
     }
 
-    /// Adds a relation as a shared part, with all its visible columns. Returns the number of the part.
+    /// Adds a relation to the plan as a shared subplan, with all its visible columns. Returns the subplan's number.
     pub(super) fn share(&mut self, rel: Rel) -> usize {
         let (columns, rows) = (visible(&rel), None);
         self.parts.push(Part { rel, columns, rows });
         self.parts.len() - 1
     }
 
-    /// Adds a relation as a shared part and caches its row estimate. Its conditions and joins must be in their final place.
-    /// Returns the number of the part.
+    /// Adds a relation to the plan as a shared subplan, and caches its row estimate. Its conditions and joins must already
+    /// be in their final place. Returns the subplan's number.
     pub(super) fn share_planned(&mut self, rel: Rel) -> usize {
         let rows = self.size(&rel);
         let part = self.share(rel);
@@ -77,8 +77,8 @@ impl Graph {
         part
     }
 
-    /// Returns an operator that reads a shared part under the part's own column ids. Two of these readers must not feed the
-    /// same operator.
+    /// Returns an operator that reads the shared subplan `part` under the subplan's own column ids. Two such readers must
+    /// not feed the same operator.
     pub(super) fn read(&self, part: usize) -> Rel {
         Rel::Shared {
             part,
@@ -86,8 +86,8 @@ impl Graph {
         }
     }
 
-    /// Whether a shared part reads the working table (the previous iteration) of a recursive query, directly or through
-    /// other parts.
+    /// Whether a shared subplan reads the working table (the previous iteration) of a recursive query, directly or through
+    /// other subplans.
     pub fn reads_working(&self, part: usize, recursion: &str) -> bool {
         let mut is_seen = vec![false; self.parts.len()];
         let mut pending = vec![&self.parts[part].rel];
@@ -222,7 +222,7 @@ pub(super) fn extend(input: Rel, more: Vec<(ColumnId, Expr)>) -> Rel {
     }
 }
 
-/// One row without columns.
+/// Returns a relation with one row and no columns.
 pub(super) fn one_row() -> Rel {
     Rel::Values {
         columns: Vec::new(),

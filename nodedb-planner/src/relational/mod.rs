@@ -47,7 +47,8 @@ pub use unnest::row_number;
 /// Most operators of one plan.
 const OPERATORS_MAX: usize = 50_000;
 
-/// Plans a query whose parameters are filled in. For `foreign_keys_hold`, see [`nodedb_executor::RunContext`].
+/// Builds the relational plan of a query whose parameters are filled in. If `foreign_keys_hold`, the plan may rely on
+/// foreign keys; see [`nodedb_executor::RunContext`].
 pub fn plan(mut rel: Rel, sizes: Sizes, foreign_keys_hold: bool) -> Result<Graph> {
     // Whose column it is follows from its id from here on.
     let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {

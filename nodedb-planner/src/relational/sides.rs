@@ -13,9 +13,9 @@ const ROWS_PER_KEY: f64 = 10.0;
 
 /// The estimate for a selective key filter that is pushed down into one side of a join.
 pub struct KeyEstimate {
-    /// The estimated number of its keys.
+    /// The estimated number of join keys in the filter.
     pub keys: f64,
-    /// Whether the side finds the keys through an index.
+    /// Whether the filtered side of the join looks the keys up through an index.
     pub is_looked_up: bool,
 }
 
@@ -84,7 +84,8 @@ impl Graph {
     }
 }
 
-/// Whether a side with this many rows is small enough to be read first, so that its keys narrow the other side.
+/// Whether a join side with `rows` rows is small enough to be read first, so that its keys can filter the other side. That
+/// side has `other_rows` rows.
 pub fn is_small_beside(rows: f64, other_rows: f64) -> bool {
     rows <= FEW_KEYS as f64 || rows * 2.0 < other_rows
 }

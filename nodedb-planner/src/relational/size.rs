@@ -16,7 +16,7 @@ use super::graph::Graph;
 /// Rows of a collection whose number was not asked for.
 const UNKNOWN: f64 = 1000.0;
 
-/// Rows per collection.
+/// The row count of each collection, for the planner's estimates.
 #[derive(Clone, Debug, Default)]
 pub struct Sizes(BTreeMap<CollectionId, u64>);
 

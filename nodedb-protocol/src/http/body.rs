@@ -379,7 +379,7 @@ fn notices_json(notices: &Notices) -> Option<Json> {
     (all.len() > 0).then(|| all.collect())
 }
 
-/// The members that describe a failure in problem documents and error lines.
+/// Converts a failure to the JSON object that HTTP problem documents and NDJSON `error` lines carry.
 pub fn failure_json(failure: &Failure) -> Json {
     let mut json = json!({
         "code": failure.sqlstate(),

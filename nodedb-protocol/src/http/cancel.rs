@@ -96,8 +96,8 @@ impl Named {
         }
     }
 
-    /// Runs `work`, and passes a cancellation on to its session. Each statement clears the session's flag when it begins, so
-    /// the flag is raised again whenever the work waits.
+    /// Runs `work`, and raises the session's cancel flag if the request is cancelled. Each new statement clears that flag,
+    /// so it is raised again whenever `work` waits.
     pub(super) async fn watch<T>(&self, session: &Cancel, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         poll_fn(|cx| {

@@ -4,10 +4,10 @@ use std::io::Read;
 
 use flate2::read::MultiGzDecoder;
 
-/// Why a body cannot be read.
+/// The reason why a gzip request body cannot be decompressed.
 #[derive(Debug, PartialEq)]
 pub enum GzipError {
-    /// It is not gzip, or it is cut off or damaged.
+    /// The body is not gzip, or is truncated or damaged.
     Damaged,
     /// The decompressed body exceeds the size limit.
     TooLong,

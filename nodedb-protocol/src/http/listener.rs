@@ -40,7 +40,7 @@ const HEAD_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub(super) struct Certified(pub Option<Arc<str>>);
 
-/// The resources that are about one node and not about the database.
+/// The HTTP paths that report on this one node instead of on the database.
 pub(super) const NODE_PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 /// Bytes of a request that tell whether it is for one of them.
 const REQUEST_START_BYTES: usize = "HEAD /healthz ".len();
@@ -51,10 +51,10 @@ const RELAYED_MAX: usize = 1024;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
     All,
-    /// The connection may make only one request, for one of [`NODE_PATHS`], because this node is not the leader.
+    /// This node is not the leader, so the connection may make only one request. Its path must be one of [`NODE_PATHS`].
     Node,
-    /// A follower relays the connection, which may request anything except [`NODE_PATHS`]. The address is the follower's,
-    /// to which the client connected.
+    /// The connection is relayed by a follower, and may request any path except [`NODE_PATHS`]. The field is the follower's
+    /// address that the client connected to.
     Relayed(SocketAddr),
 }
 
@@ -132,7 +132,7 @@ async fn open(node: &Node, mut stream: Stream) -> Option<Opened> {
     )
 }
 
-/// Serves connections until `stopped`, and then until each request has its answer.
+/// Serves HTTP connections until `stopped` completes. It then waits until all running requests are answered.
 pub(super) async fn serve(
     mut listener: Listener,
     router: Router,

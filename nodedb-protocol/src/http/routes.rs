@@ -76,7 +76,7 @@ fn all() -> Vec<Route> {
     ]
 }
 
-/// All routes, and the files of the console.
+/// Builds the HTTP router, with all API routes and the files of the web console.
 pub(super) fn router(server: &Server) -> Router<Server> {
     let mut router = Router::new();
     for route in all() {

@@ -20,7 +20,7 @@ pub(super) fn parent(headers: &HeaderMap) -> Option<SpanContext> {
     SpanContext::read(headers.get(HEADER)?.to_str().ok()?)
 }
 
-/// A `POST` handler with a span around it. The handler finds that span in the request's header.
+/// Wraps a `POST` handler in a tracing span. The span's context is passed to the handler in a request header.
 pub(super) fn traced(
     handler: MethodRouter<Server>,
     tracer: Arc<Tracer>,

@@ -140,7 +140,7 @@ impl Transactions {
         })
     }
 
-    /// Runs a query in the transaction that a header names.
+    /// Runs a query in the open transaction whose token is `header`, the value of the `Transaction` header.
     pub(super) fn query(
         &self,
         header: &[u8],
@@ -152,8 +152,8 @@ impl Transactions {
     }
 }
 
-/// Returns the error for a request that its transaction never answered: either the node is stopping, or the transaction no
-/// longer exists.
+/// Returns the error for a request that got no answer from its HTTP transaction. The error says either that the node is
+/// stopping, or that the transaction no longer exists.
 pub(super) fn ended(server: &Server) -> Failure {
     match server.node.shutdown.has_begun() {
         true => stopping(),

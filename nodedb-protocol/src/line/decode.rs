@@ -20,7 +20,7 @@ use std::borrow::Cow;
 
 use nodedb_types::limits::COLUMNS_MAX;
 
-/// The value of a field.
+/// The value of a field in InfluxDB's line protocol.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Field<'a> {
     Float(f64),
@@ -46,14 +46,14 @@ impl Point<'_> {
         self.tags.len() + self.fields.len()
     }
 
-    /// Estimates the work of processing this point, where a line of ordinary width counts 1. It grows quadratically with
-    /// the width, because each name is compared with many others.
+    /// Estimates the work of processing this point. A line with a typical number of tags and fields costs 1. The cost grows
+    /// quadratically with that number, because each name is compared with many others.
     pub fn cost(&self) -> u64 {
         1 + (self.width() as u64 / 16).pow(2)
     }
 }
 
-/// Why a line cannot be read.
+/// A syntax error in a line of InfluxDB's line protocol.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SyntaxError {
     /// The column of the error in its line, starting at 1.
@@ -119,13 +119,13 @@ impl<'a> Lines<'a> {
         self.line
     }
 
-    /// The text of the last point, or of its line when it could not be read.
+    /// Returns the line of text on which the last point began, even if that point could not be parsed.
     pub fn shown(&self) -> &'a str {
         let rest = &self.text[self.begin..];
         rest.lines().next().unwrap_or(rest)
     }
 
-    /// The text behind the last line that was read.
+    /// Returns the remaining text, after the last line that was read.
     pub fn rest(&self) -> &'a str {
         &self.text[self.at..]
     }

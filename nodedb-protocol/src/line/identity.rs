@@ -16,7 +16,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 pub type PointId = [u8; 16];
 
-/// Hashes the tags of points into point ids. It serves all points that have the same tag names in the same order.
+/// Computes the ids of line protocol points by hashing their tags. One `TagSet` serves all points that have the same tag
+/// names in the same order.
 #[derive(Default)]
 pub struct TagSet {
     /// Each name with its place in the line, sorted.
@@ -35,7 +36,8 @@ impl TagSet {
         }
     }
 
-    /// The id of a point with a timestamp. `value` returns the value of the tag at a place in the line.
+    /// Computes the id of a point that has a timestamp. `nanos` is the timestamp's nanoseconds beyond the microsecond.
+    /// `value(i)` returns the value of the line's tag at position `i`.
     pub fn id<'v>(&mut self, nanos: u16, value: impl Fn(usize) -> &'v [u8]) -> PointId {
         self.bytes.clear();
         for (name, place) in &self.names {
@@ -50,7 +52,7 @@ impl TagSet {
     }
 }
 
-/// The id of a point without a timestamp.
+/// Builds a unique id for a point without a timestamp, from the numbers of its request and its line.
 pub fn unique(request: u64, line: u64) -> PointId {
     (0xFFFF << 112 | u128::from(request) << 48 | u128::from(line)).to_be_bytes()
 }

@@ -5,7 +5,7 @@
 
 use super::decode::{Field, OF_NAME, Point, ends_value, value};
 
-/// A value of a tag or of a field.
+/// A tag or field value of line protocol that contains no escapes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Plain<'a> {
     Text(&'a [u8]),

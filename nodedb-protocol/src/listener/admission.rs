@@ -23,7 +23,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::shared::Listening;
 
-/// The connections of a node.
+/// Counts a node's client connections, before and after their login, to enforce its connection limits.
 #[derive(Default)]
 pub struct Connections {
     openings: Openings,
@@ -50,14 +50,15 @@ fn capacity(node: &Node) -> usize {
     descriptors::for_connections() / if node.cluster().is_some() { 2 } else { 1 }
 }
 
-/// Returns the claimant whose share a client uses before it has logged in. It is derived from the client's IP address.
+/// Returns the identity (claimant) that is charged for a client's resource use before its login. It is derived from the
+/// client's IP address.
 pub(crate) fn claimant_of(client: Option<SocketAddr>) -> Claimant {
     Claimant::of_address(client.map_or(IpAddr::from([0; 4]), |client| client.ip()))
 }
 
 impl Admission {
-    /// Counts a new connection as an opening, that is, one that has not logged in yet. The connection's task must end when
-    /// the [`Eviction`] happens.
+    /// Registers a new connection that has not logged in yet. The node may evict such a connection; its task must end when
+    /// the returned [`Eviction`] happens.
     pub(crate) fn begin(node: &Node, client: Option<SocketAddr>) -> (Admission, Eviction) {
         let all = &node.shared().connections;
         let by_memory = (node.memory.limit() / OPENING_BYTES).clamp(OPENINGS_MIN, OPENINGS_MAX);

@@ -103,7 +103,7 @@ impl Logins {
         secret.ok_or_else(|| Failure::internal("a secret that was set is not there"))
     }
 
-    /// Returns the secret with which the process that runs the node logs in to it, regardless of any passwords.
+    /// Returns the secret with which the host process logs in to its own node. It works regardless of any passwords.
     pub fn pass(&self) -> Result<String> {
         let pass = authenticated(self.secret()?, b"the node's own process");
         Ok(pass.iter().map(|byte| format!("{byte:02x}")).collect())

@@ -150,9 +150,10 @@ async fn introduce(
 }
 
 impl Upstream {
-    /// Relays bytes between the client and the leader until the leader closes the connection or is lost. If this node
-    /// stops, it first waits for the answer to what the client has sent, and then closes its half. The leader then ends the
-    /// session, with 57P01 over pgwire.
+    /// Relays bytes between the client and the leader, until the leader closes the connection or is lost.
+    ///
+    /// If this node shuts down, it first waits for the answer to the client's pending request. It then closes its sending
+    /// half of the tunnel, and the leader ends the session (with 57P01 over pgwire).
     pub async fn carry(self, node: &Node, stream: &mut Stream) {
         let peers = node.shared().peers.get().expect("it has a cluster");
         let client = stream.client();
@@ -231,8 +232,9 @@ async fn unless(
     }
 }
 
-/// Returns true if this node should serve the client. Otherwise it relays the whole connection to the leader, or finds no
-/// leader, and returns false. It is for protocols that cannot report why a connection closes.
+/// Returns true if this node should serve the client. Otherwise it relays the connection to the leader until it closes, and
+/// returns false. It also returns false if there is no leader. Use it for protocols that cannot report why a connection
+/// closes.
 pub async fn is_served_here(node: &Node, stream: &mut Stream, protocol: Protocol) -> bool {
     if node.cluster().is_none() {
         return true;

@@ -28,7 +28,7 @@ pub struct Shared {
     pub tls: OnceLock<Tls>,
     /// The access to the other nodes. The server sets it if the node belongs to a cluster.
     pub peers: OnceLock<Box<dyn Peers>>,
-    /// Brings relayed connections to the HTTP listener.
+    /// The channel that passes connections relayed by followers to the HTTP listener.
     pub(crate) relayed_http: OnceLock<mpsc::Sender<(Stream, Eviction)>>,
 }
 

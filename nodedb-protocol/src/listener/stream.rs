@@ -230,7 +230,7 @@ impl Stream {
         })
     }
 
-    /// The hash of the server's certificate to which a login can be bound (RFC 5929).
+    /// Returns the hash of the server's TLS certificate, for channel binding during login (RFC 5929).
     pub fn certificate_hash(&self) -> Option<&[u8]> {
         match &self.transport {
             Transport::Tls(stream) => stream.certificate_hash.as_deref(),

@@ -11,7 +11,7 @@ use nodedb_types::{Failure, Result, arrow_map};
 /// The maximum number of bytes of an Arrow stream that are sent in one frame.
 pub(super) const PIECE_BYTES: usize = 1 << 20;
 
-/// Writes batches of one answer; the schema comes first.
+/// Encodes the batches of one result as an Arrow IPC stream, beginning with the schema.
 pub(super) struct RowWriter {
     columns: Arc<[ResultColumn]>,
     schema: SchemaRef,
@@ -59,8 +59,8 @@ impl RowWriter {
             .map_err(internal)
     }
 
-    /// Ends the stream. For a result without rows, the reader learns the columns only now, because Arrow's decoder
-    /// processes a message only after further bytes have arrived.
+    /// Ends the Arrow stream. If the result has no rows, the client learns its columns only now, because Arrow's decoder
+    /// does not process the schema until more bytes follow.
     pub(super) fn finish(&mut self) -> Result<()> {
         self.stream.finish().map_err(internal)
     }

@@ -22,7 +22,7 @@ pub(super) const PIECES_MAX: usize = 4;
 /// Bytes of rows that are sent at a time.
 const SEND_BYTES: usize = 64 << 10;
 
-/// The payload of a data frame.
+/// The payload of a `COPY` data frame, with its memory reservation.
 pub(super) type Piece = (Vec<u8>, Counted);
 
 impl Connection {

@@ -38,7 +38,8 @@ impl Expected {
     }
 }
 
-/// One row for each table, with its description as JSON text.
+/// Returns a result that describes the schema to a client. It has one row for each table, with the description as JSON
+/// text.
 pub(super) fn describe(session: &Session) -> Result<Execution> {
     let (name, data_type) = ("table".to_owned(), DataType::Text(None));
     let mut rows = BatchBuilder::new(&[(name.clone(), data_type)]);

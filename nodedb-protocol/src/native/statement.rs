@@ -143,8 +143,8 @@ pub(super) fn native(request: Request, collection: &Collection) -> Result<Option
     build.finish(statement).map(Some)
 }
 
-/// Estimates the memory, in bytes, of the syntax tree for a request with `items` items. A put needs an expression for each
-/// column of each row.
+/// Estimates the memory, in bytes, of the syntax tree for a native request. The tree has `items` expressions, except that a
+/// `Put` has one for each column of each row.
 pub(super) fn tree_bytes(
     request: &Request,
     items: usize,

@@ -132,7 +132,7 @@ fn parameters(body: &mut Body) -> Result<Vec<(String, String)>> {
     }
 }
 
-/// A frame cut from the stream: its kind and body.
+/// An undecoded pgwire message from a client: its type byte and its body.
 #[derive(Debug)]
 pub struct Frame {
     pub kind: u8,

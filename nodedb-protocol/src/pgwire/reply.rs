@@ -172,7 +172,8 @@ pub fn row_description(
     });
 }
 
-/// The format of column `i` by the rules of Bind.
+/// Returns the wire format of column `i`. As in a Bind message, `formats` has one entry per column, or a single entry for
+/// all columns, or is empty for text.
 pub fn format_of(formats: &[Format], i: usize) -> Format {
     match formats {
         [] => Format::Text,

@@ -34,7 +34,8 @@ impl From<End> for Stop {
     }
 }
 
-/// Awaits work unless the client goes away first. Notices are sent whenever the work waits or yields.
+/// Awaits `work`, or fails if the client disconnects first. Pending notices are sent to the client whenever `work` waits or
+/// yields.
 pub(super) async fn watched<T>(
     socket: &mut Socket,
     mut work: Pin<&mut impl Future<Output = T>>,

@@ -498,7 +498,7 @@ fn row_cell(
     }
 }
 
-/// The text of a value; `None` for NULL.
+/// Formats the value at `row` of an Arrow array as text. Returns `None` for NULL.
 pub fn shown(
     array: &dyn Array,
     row: usize,

@@ -21,7 +21,7 @@ use super::waiters::Waiter;
 use super::words::{exact_integer, float, integer, is, syntax};
 use super::{large_streams, together};
 
-/// The names of the blocking commands, each with its arity (its number of words).
+/// The names of the blocking Redis commands, each with its arity (the number of arguments, including the name).
 pub const COMMANDS: &[(&str, i32)] = &[
     ("blmove", 6),
     ("blmpop", -5),
@@ -170,7 +170,8 @@ fn parse_read(words: &[Bytes]) -> Answer<Request> {
     })
 }
 
-/// Answers one of [`COMMANDS`], or leaves the client blocked and returns an empty reply. `name` is in lower case.
+/// Runs a blocking Redis command, one of [`COMMANDS`]. If the command has to wait, this marks the client as blocked and
+/// returns an empty reply. `name` must be in lower case.
 pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result<Reply> {
     let mut request = match parse(name, words) {
         Ok(request) => request,
@@ -200,7 +201,7 @@ impl Blocked {
         waiters.register(client.database, &self.request.keys, self.request.kind)
     }
 
-    /// Tries the command again. `None`: it still waits.
+    /// Retries the blocked command. Returns its reply, or `None` if it must keep waiting.
     pub async fn retry(&mut self, client: &mut Client) -> Result<Option<Reply>> {
         let reply = self.request.attempt(client, false).await?;
         if let (Some(_), Action::Move(words)) = (&reply, &self.request.action) {

@@ -24,7 +24,7 @@ use nodedb_control::session::Session;
 /// Keys whose items are deleted in one go.
 const KEYS_MAX: i64 = 256;
 
-/// The tables behind RESP.
+/// Gives the expiry job access to the tables that store Redis keys and their items.
 pub struct RespTables;
 
 impl KeyTables for RespTables {

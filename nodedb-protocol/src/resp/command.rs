@@ -19,11 +19,11 @@ type Function = fn(&mut Keys<'_>, &Call) -> Answer;
 #[derive(Clone, Copy, Debug)]
 pub enum Run {
     Key(Function),
-    /// A function that needs all items of the key's value, which must be of the given kind.
+    /// A command that works on all items of a key, such as all fields of a hash. The key must have the given Redis type.
     Items(Kind, items::Function),
 }
 
-/// The marker that a key operation returns instead of a reply when it would have to list too many items.
+/// The marker that a key operation returns instead of a reply when a Redis value has too many items to read at once.
 pub const LARGE: &[u8] = &[0];
 
 /// The way in which the replies for a command's keys are combined into one reply.
@@ -39,7 +39,7 @@ pub enum Fold {
 /// The definition of a Redis command that runs as one key operation for each of its keys.
 pub struct Command {
     pub name: &'static str,
-    /// The number of words in a request, including the command name. A negative value `-n` means at least `n`.
+    /// The number of arguments that the command takes, including its name. A negative value `-n` means at least `n`.
     pub arity: i32,
     pub writes: bool,
     pub run: Run,
@@ -318,7 +318,7 @@ impl KeyOperation for Step {
     }
 }
 
-/// Creates the error for a command that would have to list too many items while it runs together with other commands.
+/// Creates the 54000 error for a Redis command that would read too many items while it runs atomically with other commands.
 pub fn large() -> Failure {
     Failure::new(
         SqlState::ProgramLimitExceeded,
@@ -373,14 +373,14 @@ pub struct Unit {
     /// Other requests wait until it has ended.
     pub is_alone: bool,
     pub version: Version,
-    /// The total size of the request's words, in bytes.
+    /// The total size in bytes of the request's command name and arguments.
     pub bytes: usize,
     words: Arc<[Bytes]>,
 }
 
 impl Command {
-    /// Translates a request into key operations. Its arity must already be checked, and `bytes` is the size of its words.
-    /// Returns `None` if a key lacks its value.
+    /// Translates a Redis request into key operations. Its arity must already be checked. `bytes` is the total size of its
+    /// name and arguments. Returns `None` if the last key lacks its value, as in an incomplete `MSET`.
     pub fn unit(&self, mut call: Call, bytes: usize) -> Option<Unit> {
         call.is_part = self.writes && self.step > 0 && call.len() > self.step + 1;
         let (version, words) = (call.version, call.words.clone());

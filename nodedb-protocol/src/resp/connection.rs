@@ -166,7 +166,7 @@ impl Client {
         self.memory.set(kind, bytes).inspect_err(|_| self.close())
     }
 
-    /// Adds `bytes` to the memory of one kind that the client is charged for. Fails like [`Client::hold`].
+    /// Charges the client for `bytes` more bytes of memory in the category `kind`. Fails like [`Client::hold`].
     pub(super) fn hold_more(&mut self, kind: Held, bytes: usize) -> Result<(), Failure> {
         self.hold(kind, self.memory.get(kind) + bytes)
     }
@@ -243,7 +243,7 @@ impl Client {
         }
     }
 
-    /// Wakes the blocked clients that wait for keys which these committed commands have written.
+    /// Wakes the blocked clients that wait for a key which one of `commands` has written. The commands must be committed.
     pub(super) fn signal<'a>(
         &self,
         database: usize,
@@ -269,8 +269,8 @@ impl Client {
         entry.await
     }
 
-    /// Creates the [`Call`] for a request, with a new seed. `is_together` means that the command takes effect atomically
-    /// with other commands.
+    /// Creates the [`Call`] for a Redis request, and gives it a new unique number (its seed). `is_together` means that the
+    /// command takes effect atomically with other commands.
     pub(super) fn call(&self, words: impl Into<Words>, is_together: bool) -> Call {
         Call {
             words: words.into(),
@@ -292,7 +292,7 @@ impl Client {
         }
     }
 
-    /// Runs a single command on keys, outside of any group, and returns its encoded reply.
+    /// Runs one Redis command on keys by itself, without grouping it with other requests. Returns its encoded reply.
     pub(super) async fn alone(&mut self, words: Vec<Bytes>) -> Result<Vec<u8>, Failure> {
         // Without tables nothing here waits, and a caller can have very many keys.
         tokio::task::coop::consume_budget().await;
@@ -313,8 +313,8 @@ impl Client {
         Ok(out)
     }
 
-    /// Runs a command on keys whose reply becomes part of a larger reply. The size of that part is charged to the client's
-    /// memory.
+    /// Runs a Redis command on keys, and returns its encoded reply for use inside a larger reply. The returned bytes are
+    /// charged to the client's memory.
     pub(super) async fn part(&mut self, words: Vec<Bytes>) -> Result<Vec<u8>, Failure> {
         let before = self.memory.get(Held::Parts);
         let reply = self.alone(words).await?;
@@ -332,7 +332,7 @@ impl Client {
         run.await
     }
 
-    /// Runs short commands on keys together. Fails when one of them answers with an error.
+    /// Runs several short Redis commands on keys together. Fails if one of them replies with an error.
     pub(super) async fn all(&mut self, commands: Vec<Vec<Bytes>>) -> Result<(), Failure> {
         let units = commands.iter().map(|words| self.unit(&words[..], true));
         let units: Option<Vec<Unit>> = units.collect();

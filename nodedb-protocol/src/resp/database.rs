@@ -33,7 +33,7 @@ const GROUP_BYTES_MAX: usize = 128 << 10;
 /// What `EXEC` fails with when a key is another one than at its `WATCH`.
 const WATCHED: &str = "a watched key has changed";
 
-/// A key of a database, with its version at the `WATCH`.
+/// A Redis key that a client watches, with the version that it had when `WATCH` ran.
 pub struct Watched {
     pub database: usize,
     pub key: Bytes,
@@ -49,7 +49,7 @@ impl Watched {
     }
 }
 
-/// The tables of the databases that a client has used.
+/// A client's cache of the tables behind each Redis database that it has used.
 #[derive(Default)]
 pub struct Databases {
     known: [Option<Tables>; DATABASES],
@@ -157,8 +157,8 @@ impl Databases {
         }
     }
 
-    /// Runs a group in a batch with those of other clients. Returns the outcome of each key operation, or `None` when the
-    /// group has to run by itself.
+    /// Runs a group of pipelined requests in one batch with the requests of other clients. Returns the outcome of each key
+    /// operation, or `None` if the group has to run by itself.
     pub async fn run_in_batch(
         &self,
         session: &Session,
@@ -174,7 +174,7 @@ impl Databases {
         run.await
     }
 
-    /// Runs the key operations of all `units` together. Returns the answers, grouped by unit.
+    /// Runs the key operations of several Redis requests (`units`) together. Returns the answers, grouped by request.
     pub async fn run(
         &mut self,
         session: &mut Session,
@@ -194,9 +194,8 @@ impl Databases {
         Ok(each.collect())
     }
 
-    /// Runs the key operations of commands that each write one key, and returns the result of each. They succeed or fail
-    /// independently, and those on the same key keep their order. `found` holds the outcomes of the operations that have
-    /// already run in a batch.
+    /// Runs Redis commands that each write one key, and returns the result of each. They succeed or fail independently.
+    /// Commands on the same key keep their order. `found` holds the outcomes of any that have already run in a batch.
     pub async fn run_apart(
         &mut self,
         session: &mut Session,
@@ -276,7 +275,7 @@ impl Databases {
         Err(Failure::internal("commands were tried without end"))
     }
 
-    /// The version of a key; 0 where there is none.
+    /// Returns the row version of a Redis key, or 0 if the key does not exist.
     pub async fn version(
         &mut self,
         session: &mut Session,
@@ -313,7 +312,7 @@ impl Databases {
         })
     }
 
-    /// `WATCH` for one key.
+    /// Runs `WATCH` for one key, and returns the key with its current version.
     pub async fn watch(
         &mut self,
         session: &mut Session,
@@ -334,7 +333,7 @@ impl Databases {
         })
     }
 
-    /// Runs what a `MULTI` has queued, if no watched key has changed; else gives `None`.
+    /// Runs the commands that a `MULTI` has queued. Returns `None` instead if one of the `watched` keys has changed.
     pub async fn run_unless_changed(
         &mut self,
         session: &mut Session,

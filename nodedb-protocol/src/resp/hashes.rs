@@ -161,7 +161,7 @@ fn put_one(keys: &mut Keys<'_>, call: &Call, mut entry: Entry, value: &[u8]) -> 
     keys.save(name, &entry)
 }
 
-/// `HLEN`, `LLEN`, `SCARD` and `ZCARD`.
+/// Implements `HLEN`, `LLEN`, `SCARD` and `ZCARD`: replies with the number of items in a key.
 pub fn length(keys: &mut Keys<'_>, call: &Call, kind: Kind) -> Answer {
     let found = keys.of_kind(call.word(1), kind)?;
     Ok(Reply::Integer(found.map_or(0, |entry| entry.length)))

@@ -16,7 +16,8 @@ pub struct Item {
     pub score: f64,
 }
 
-/// The result of a command on all items: its reply, and the positions of the items to delete.
+/// The result of a Redis command that reads a whole hash, set or sorted set: its reply, and the positions of the items to
+/// delete.
 pub type Done = (Reply, Vec<usize>);
 pub type Function = fn(&[Item], &Call) -> Answer<Done>;
 
@@ -145,7 +146,7 @@ pub fn pop_random(items: &[Item], call: &Call) -> Answer<Done> {
     Ok((Reply::Set(reply), places))
 }
 
-/// `HSCAN`, `SSCAN` and `ZSCAN` give all items at once.
+/// Implements `HSCAN`, `SSCAN` and `ZSCAN`. All matching items are returned in one reply.
 pub fn scan(items: &[Item], call: &Call) -> Answer<Done> {
     if std::str::from_utf8(call.word(2))
         .ok()
@@ -290,7 +291,7 @@ pub struct Asked {
     with_scores: bool,
     /// The `LIMIT` option: the number of members to skip, and the maximum number to return. A negative maximum means all.
     pub limit: Option<(i64, i64)>,
-    /// The positions of the lower and the upper bound among the command's words.
+    /// The positions of the range's lower and upper bound among the command's arguments, where the command name is 0.
     pub bounds: [usize; 2],
 }
 

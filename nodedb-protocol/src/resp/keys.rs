@@ -30,7 +30,7 @@ use ring::digest::{SHA256, digest};
 use super::items::Item;
 use super::reply::Reply;
 
-/// The position of the table of keys among the collections of a key operation.
+/// The position of the table of Redis keys in the list of tables that a key operation accesses.
 pub const KEYS: usize = 0;
 pub const ITEMS: usize = 1;
 pub const SCORES: usize = 2;
@@ -111,10 +111,11 @@ pub struct Entry {
     pub kind: Kind,
     /// The value of a string, or the last id of a stream.
     pub value: Vec<u8>,
-    /// The id that links the key to the rows of its items.
+    /// The id that links a Redis key to the rows that store its items, such as hash fields or list elements.
     pub id: i64,
     pub length: i64,
-    /// For a list, the position of its first element. For a sorted set, the number of members whose names are shortened.
+    /// For a list, the position of its first element. For a sorted set, the number of members whose names are too long to
+    /// be stored in full in a primary key.
     pub first: i64,
     /// The time at which the key expires, in microseconds since 1970.
     pub expires_us: Option<i64>,
@@ -126,7 +127,7 @@ pub enum Halt {
     Stop(Stop),
     /// The command ends with this error reply, and has written nothing.
     Error(Reply),
-    /// There are more items than a key operation can list.
+    /// The Redis value has more items than one key operation can read.
     Large,
 }
 
@@ -136,8 +137,8 @@ impl Halt {
         Halt::Error(Reply::error(text))
     }
 
-    /// Converts the halt to its error reply, for code that runs outside of a key operation. Any other kind of halt is an
-    /// internal error there.
+    /// Returns the error reply of a Redis command that ended early, for code outside of a key operation. Any variant other
+    /// than `Error` becomes an internal error.
     pub fn into_reply(self) -> Result<Reply, Failure> {
         match self {
             Halt::Error(error) => Ok(error),
@@ -268,7 +269,7 @@ fn place_of_item(name: &[u8], id: i64, item: &[u8]) -> Answer<Vec<u8>> {
     }
 }
 
-/// The access to the rows of one shard, through which a command reads and writes its key.
+/// A handle through which a Redis command reads and writes the rows of its key, on one shard.
 pub struct Keys<'a> {
     rows: &'a mut dyn KeyRows,
     /// The name of the command's key, and its [`place`].
@@ -297,7 +298,7 @@ impl<'a> Keys<'a> {
         Ok(found.map(|found| Entry::decode(&found.row)).transpose()?)
     }
 
-    /// The version of the key's row, for `WATCH`; 0 where there is none.
+    /// Returns the row version of a Redis key for `WATCH`, or 0 if the key does not exist.
     pub fn version(&mut self, name: &[u8]) -> Answer<u64> {
         let found = self.rows.get(KEYS, &self.place(name)?)?;
         let found = found.filter(|found| !found.is_expired);
@@ -352,7 +353,7 @@ impl<'a> Keys<'a> {
         self.save(name, entry)
     }
 
-    /// Deletes a key with what it holds, if it is there.
+    /// Deletes a Redis key and its value, if the key exists.
     pub fn delete(&mut self, name: &[u8]) -> Answer<()> {
         let Some(old) = self.find(name)? else {
             return Ok(());
@@ -378,7 +379,7 @@ impl<'a> Keys<'a> {
         Ok(self.rows.put(DROPPED, &bytes, Some(row))?)
     }
 
-    /// Creates the row for a new, empty value that has items, such as a hash or a list. `seed` becomes its id, and must
+    /// Creates the key row for a new, empty hash, list or other value with items. `seed` becomes the value's id, and must
     /// differ for each command.
     pub fn new_entry(&self, kind: Kind, seed: u64) -> Entry {
         Entry {

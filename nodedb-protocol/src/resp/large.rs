@@ -27,7 +27,7 @@ use super::{large_streams, together};
 /// Items that one command removes.
 const REMOVED_MAX: usize = 500;
 
-/// Answers a command whose value has too many items for one key operation.
+/// Runs a Redis command on a key that has too many items for one key operation, and returns its reply.
 pub async fn answer(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     let command = named(&words[0]);
     if command.is_some_and(|command| command.name.starts_with('x')) {

@@ -43,8 +43,8 @@ async fn find(client: &mut Client, key: &Bytes) -> Result<Result<Option<Entry>, 
     })
 }
 
-/// Reads a range of a stream's entries. It needs no transaction: even if the key was deleted after `stream` was read, its
-/// items still exist.
+/// Reads a range of a Redis stream's entries. `stream` is the row of its key. No transaction is needed: the entries still
+/// exist even if the key was deleted after that row was read.
 pub async fn read(
     client: &mut Client,
     key: &Bytes,

@@ -56,12 +56,13 @@ impl Memory {
     }
 }
 
-/// The memory that the words of a request take.
+/// Estimates the memory, in bytes, of a Redis request's name and arguments.
 pub fn footprint(words: &[Bytes]) -> usize {
     words.iter().map(|word| word.len() + WORD_BYTES).sum()
 }
 
-/// Copies a word that outlives its request. The word itself would keep the whole input buffer alive.
+/// Copies an argument that must outlive its Redis request. The original is a slice of the input buffer, and would keep that
+/// whole buffer alive.
 pub fn detached(word: &Bytes) -> Bytes {
     Bytes::copy_from_slice(word)
 }

@@ -10,7 +10,7 @@ use super::connection::Client;
 use super::reply::{Reply, joined};
 use super::{sorted, together};
 
-/// The maximum number of items in one part of a long command.
+/// The maximum number of items in one key operation, when a Redis command with many arguments is split into several.
 pub const ITEMS_MAX: usize = 512;
 const BYTES_MAX: usize = 256 << 10;
 
@@ -50,7 +50,7 @@ fn end(words: &[Bytes], from: usize, size: usize) -> usize {
     from + fitting.map(<[Bytes]>::len).sum::<usize>()
 }
 
-/// Whether a command is too long for one key operation. `bytes` is the total size of its words.
+/// Whether a Redis command is too long for one key operation. `bytes` is the total size of its name and arguments.
 pub fn is_long(words: &[Bytes], bytes: usize) -> bool {
     (words.len() > ITEMS_MAX || bytes > BYTES_MAX)
         && form(words).is_some_and(|(first, size, _)| {
@@ -58,7 +58,8 @@ pub fn is_long(words: &[Bytes], bytes: usize) -> bool {
         })
 }
 
-/// Answers a command part by part.
+/// Splits a Redis command with many arguments into several key operations, and runs them as one transaction. Returns the
+/// reply.
 pub async fn answer(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     // Also where it only reads, it locks its key.
     together::run(client, words, true, |client, words| {

@@ -18,7 +18,7 @@ use super::server::unknown_part;
 use super::shared::Shared;
 use super::words::{is, matches};
 
-/// The names of the pub/sub commands, each with its arity (its number of words).
+/// The names of the pub/sub commands, each with its arity (the number of arguments, including the name).
 pub const COMMANDS: &[(&str, i32)] = &[
     ("psubscribe", -2),
     ("publish", 3),
@@ -51,7 +51,7 @@ const PATTERNS: usize = 1;
 /// The mailboxes of each channel or pattern, by the subscriber's number.
 type Subscribers = BTreeMap<Bytes, BTreeMap<u64, Arc<Mailbox>>>;
 
-/// The subscriptions of a node.
+/// The registry of all Redis pub/sub subscriptions on a node.
 #[derive(Default)]
 pub struct Broker {
     /// Copied on write, so that patterns are matched without the lock.
@@ -247,8 +247,8 @@ impl Drop for Subscriber {
     }
 }
 
-/// Encodes the messages that have arrived for a client, until `out` has `bytes_max`. Closes the connection of a client that
-/// has fallen too far behind or has lost its privileges.
+/// Appends a subscriber's pending pub/sub messages to `out`, until `out` holds `bytes_max` bytes. Closes the connection if
+/// the client has fallen too far behind or has lost its privileges.
 pub fn receive(client: &mut Client, out: &mut Vec<u8>, bytes_max: usize) {
     if client.subscriber.is_none() {
         return;

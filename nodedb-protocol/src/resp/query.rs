@@ -17,13 +17,13 @@ use nodedb_types::{RelationName, Result, Value};
 
 pub const SCHEMA: &str = "redis";
 
-/// One of the four tables of a database.
+/// One of the four tables that store a Redis database.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Table {
     Keys,
     Items,
     Scores,
-    /// The table of deleted keys whose items still exist.
+    /// The table that lists deleted Redis keys whose items have not been removed yet.
     Dropped,
 }
 
@@ -41,7 +41,7 @@ impl Table {
     }
 }
 
-/// A statement on the tables of one database.
+/// An internal SQL statement on the tables of one Redis database.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Query {
     /// The number of keys, and of keys with an expiry time.
@@ -60,7 +60,8 @@ pub enum Query {
     Entries {
         descends: bool,
     },
-    /// The id and the length of the sorted set `$1`, and its number of shortened names.
+    /// Reads the id and the length of the sorted set `$1`. Also reads how many of its member names are too long to be
+    /// stored in full in a primary key.
     SortedSet,
     /// Reads members of the sorted set with the key `$1` and the id `$2`.
     Members(Output, Filter),

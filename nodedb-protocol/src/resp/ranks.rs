@@ -26,7 +26,7 @@ struct Set {
 /// The result of looking up the data that a command needs from a large sorted set.
 pub enum Found {
     Reply(Reply),
-    /// The members that the command needs, and the call to run on just these members.
+    /// The sorted set members that the command needs, and the command to run on just these members.
     Members(Vec<Item>, Call),
     /// The command needs all members of the set.
     All,

@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub words: usize,
-    /// The maximum size of one word of the request, in bytes.
+    /// The maximum size in bytes of one argument of a Redis request.
     pub bytes: usize,
 }
 
@@ -21,8 +21,8 @@ pub const UNKNOWN: Limits = Limits {
     words: 10,
     bytes: 16 << 10,
 };
-/// The request limits for an authenticated client. They admit a word that is slightly longer than the largest value, so
-/// that its command can refuse it.
+/// The request limits for an authenticated client. An argument may be slightly longer than the largest value, so that the
+/// command refuses it and not the parser.
 pub const KNOWN: Limits = Limits {
     words: 1 << 20,
     bytes: REQUEST_BYTES_MAX,

@@ -40,7 +40,7 @@ const OTHERS: &[(&str, i32)] = &[
     ("watch", -2),
 ];
 
-/// The commands that are neither key operations nor in [`multi_key`], with their number of words.
+/// Returns the Redis commands that are neither key operations nor in [`multi_key`], each with its arity.
 pub fn others() -> impl Iterator<Item = &'static (&'static str, i32)> {
     OTHERS
         .iter()

@@ -66,7 +66,7 @@ fn array(words: &[Bytes]) -> Reply {
     )
 }
 
-/// Entries as `XRANGE` returns them.
+/// Formats stream entries as the reply of `XRANGE`.
 pub fn shown(items: &[Item]) -> Reply {
     let entries = items.iter().map(|item| {
         let id = Reply::text(id_text(decode_id(&item.name)));
@@ -75,7 +75,7 @@ pub fn shown(items: &[Item]) -> Reply {
     Reply::Array(entries.collect())
 }
 
-/// The entries that a command reads.
+/// A range of Redis stream entries to read: the ids, the direction and the maximum count.
 pub struct Range {
     pub ids: RangeInclusive<Id>,
     pub descends: bool,
@@ -153,7 +153,7 @@ pub struct Options {
     /// Most entries to remove.
     limit: Option<i64>,
     must_exist: bool,
-    /// The position of the first word after the options.
+    /// The position of the command's first argument after the options.
     pub end: usize,
 }
 
@@ -215,7 +215,8 @@ impl Options {
         self.length_max.is_some() || self.id_min.is_some()
     }
 
-    /// The entries to remove from a stream of this length; `None` if there are none.
+    /// Returns the range of entries that trimming removes from a stream with `length` entries, or `None` if it removes
+    /// none.
     pub fn excess(&self, length: i64) -> Option<Range> {
         let (last, count) = match (self.id_min, self.length_max) {
             (Some(id), _) => (id.checked_sub(1)?, length),

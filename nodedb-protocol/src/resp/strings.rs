@@ -255,7 +255,8 @@ fn decimal(text: &[u8]) -> Option<i128> {
     Some(if is_negative { -value } else { value })
 }
 
-/// The sum of two numbers as text. Decimal numbers are added exactly, so that 0.1 and 0.2 are 0.3.
+/// Adds two numbers that are given as text, and returns the sum as text. Decimal numbers are added exactly, so 0.1 plus 0.2
+/// is 0.3.
 pub fn sum(value: &[u8], by: &[u8]) -> Answer<String> {
     let (Some(a), Some(b)) = (float(value), float(by)) else {
         return fail("ERR value is not a valid float");

@@ -61,7 +61,8 @@ impl Waiters {
         waiter
     }
 
-    /// Wakes the clients for which these commands may have added an item. Call it after their commit.
+    /// Wakes the blocked clients that wait for a key to which `commands` may have added an item. Call it after the commands
+    /// have committed.
     pub(super) fn signal<'a>(
         &self,
         database: usize,

@@ -15,7 +15,7 @@ use super::keys::KEYS;
 /// A database, and the bytes of a key in its table.
 type Place = (usize, Box<[u8]>);
 
-/// The missing keys that clients of a node watch. Only workers take its lock.
+/// A node's registry of Redis keys that did not exist when a client ran `WATCH` on them. Only worker threads take its lock.
 #[derive(Default)]
 pub struct Watches {
     /// For each key the number of its watchers, and how often it was written.
@@ -24,7 +24,7 @@ pub struct Watches {
     count: AtomicUsize,
 }
 
-/// One client's watch of a missing key; it ends when it is dropped.
+/// One client's `WATCH` of a key that does not exist. Dropping this value ends the watch.
 pub struct MissingKey {
     watches: Arc<Watches>,
     place: Place,
@@ -51,8 +51,8 @@ impl Watches {
         }
     }
 
-    /// Wraps a key operation so that it records writes to `key`, if a client watches that key as missing. Otherwise returns
-    /// the operation unchanged.
+    /// Wraps a key operation so that it records its writes to `key`. This is done only if a client began to watch the key
+    /// while it did not exist. Otherwise the operation is returned unchanged.
     pub(super) fn observed(
         &self,
         database: usize,

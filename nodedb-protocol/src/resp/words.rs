@@ -10,7 +10,8 @@ use nodedb_types::budget;
 use super::keys::{Answer, fail};
 use super::reply::Version;
 
-/// Supplies a unique seed for each request of a client. The seeds are numbers from the commit clock, reserved in blocks.
+/// Supplies a unique number (a seed) for each Redis request of a client. The numbers come from the commit clock, and are
+/// reserved in blocks.
 #[derive(Default)]
 pub struct Seeds(Cell<(u64, u64)>);
 
@@ -28,8 +29,8 @@ impl Seeds {
     }
 }
 
-/// A Redis request, with the inputs other than the stored rows that its outcome depends on, such as the protocol version
-/// and a seed.
+/// A Redis request with its context, such as the protocol version and a unique seed. Its outcome depends only on this and
+/// on the stored rows.
 #[derive(Clone, Debug)]
 pub struct Call {
     /// The words of the request: the command name, followed by its arguments.
@@ -37,15 +38,16 @@ pub struct Call {
     pub version: Version,
     /// A number that is different for each request.
     pub seed: u64,
-    /// Whether the command takes effect atomically with other commands, so that it cannot be postponed.
+    /// Whether the command takes effect atomically with other commands. If it has too many items, it then fails instead of
+    /// being run separately.
     pub is_together: bool,
     /// Whether this call handles one key of a multi-key command that must write all its keys or none.
     pub is_part: bool,
 }
 
 impl Call {
-    /// Returns the word at position `at`, where the command name is 0. The number of words has already been checked against
-    /// the command's arity.
+    /// Returns the request's argument at position `at`, where the command name is 0. The number of arguments has already
+    /// been checked against the command's arity.
     pub fn word(&self, at: usize) -> &[u8] {
         self.words.get(at).map_or(&b""[..], |word| &word[..])
     }
@@ -54,12 +56,12 @@ impl Call {
         self.words.len()
     }
 
-    /// Returns the words from position `from` to the end.
+    /// Returns the request's arguments from position `from` to the end.
     pub fn rest(&self, from: usize) -> &[Bytes] {
         self.words.get(from..).unwrap_or_default()
     }
 
-    /// Returns a copy of the call with different words.
+    /// Returns a copy of the call with a different command name and arguments.
     pub fn with(&self, words: impl IntoIterator<Item = Bytes>) -> Call {
         Call {
             words: words.into_iter().collect(),

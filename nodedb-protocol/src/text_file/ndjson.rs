@@ -11,7 +11,7 @@ use nodedb_types::{DataType, Result, Value};
 use super::shape::Shape;
 use super::{FIELDS_MAX, exact, malformed, too_many_columns};
 
-/// The names of an object's members, each with the text of its value. The values are not checked.
+/// Splits a JSON object into its members. Returns each name with the raw text of its value, which is not validated.
 pub fn members(object: &str) -> Result<Vec<(String, &str)>> {
     let no_object = || malformed("not a JSON object");
     let inner = object.strip_prefix('{').and_then(|o| o.strip_suffix('}'));

@@ -43,7 +43,7 @@ impl Reader {
     }
 }
 
-/// The members of the next object.
+/// Reads the next NDJSON object, and returns each member's name and raw value. Returns `None` at the end of the file.
 pub fn next_object<'l>(
     lines: &mut Source,
     line: &'l mut Vec<u8>,

@@ -11,8 +11,8 @@ use super::exact;
 const TEXT: DataType = DataType::Text(None);
 const TEXTS: DataType = DataType::Array(Element::Text(None));
 
-/// A column's type as an import needs it to detect lossy casts. Unlike a `DataType`, it identifies `name` and `"char"`, and
-/// includes the fields of a composite type.
+/// A column's type, in enough detail for an import to detect lossy casts. Unlike a `DataType`, it distinguishes `name` and
+/// `"char"` from text, and includes the fields of a composite type.
 #[derive(Clone)]
 pub enum Shape {
     /// A type that [`exact`] can check from its `DataType` alone.

@@ -106,8 +106,9 @@ fn is_written_as(argument: &Expr, e: &Expr, kind: AggregateKind) -> bool {
         }
 }
 
-/// Whether a call with the name of a spatial aggregate means the scalar function of that name, which takes two shapes or an
-/// array. This test is syntactic. Array arguments that cannot contain an aggregate are recognized later, by their type.
+/// Whether a call with a spatial aggregate's name means the scalar function of that name, which takes two shapes or an
+/// array. Only the call's syntax is examined. Other array arguments, which cannot contain an aggregate, are recognized
+/// later by their type.
 pub(super) fn is_plain_call(aggregate: &Aggregate, call: &ast::Function) -> bool {
     let (AggregateKind::Shapes(_), ast::FunctionArguments::List(list)) =
         (aggregate.kind, &call.args)

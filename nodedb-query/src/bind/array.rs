@@ -171,7 +171,7 @@ impl Binder<'_> {
         }
     }
 
-    /// `array[n]`, `array[from:to]`, and `document['member']`.
+    /// Binds a subscript expression: `array[n]`, `array[from:to]` or `document['member']`.
     pub(super) fn subscript(
         &mut self,
         root: &ast::Expr,

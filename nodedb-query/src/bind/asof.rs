@@ -20,8 +20,8 @@ use sqlparser::ast;
 use super::Binder;
 use super::name::Scope;
 
-/// Returns the kind of an `ASOF JOIN`, left or inner. It is encoded in the `MATCH_CONDITION` that is passed to the SQL
-/// parser.
+/// Returns whether an `ASOF JOIN` is a left or an inner join. The kind is read from `condition`, the internal
+/// `MATCH_CONDITION` that encodes it for the SQL parser.
 pub(super) fn kind(condition: &ast::Expr) -> Result<JoinKind> {
     if let Some(is_left) = nodedb_sql::extension::is_left_asof(condition) {
         return Ok(if is_left {

@@ -3,8 +3,8 @@
 use super::*;
 
 impl Bound {
-    /// Returns the columns of the written table that other keys depend on, as listed in the write's plans. It is empty for
-    /// other statements.
+    /// Returns the columns of the written table that unique or foreign keys depend on. The list is empty if the statement
+    /// is not a write.
     pub fn watched(&self) -> Arc<[usize]> {
         match &self.template {
             Template::Write(write) => write.watched(),
@@ -27,7 +27,8 @@ impl Bound {
         &self.variable_uses
     }
 
-    /// The expression that the statement selects, if that is all it does.
+    /// Returns the expression of a statement of the form `SELECT expression`, or `None` if the statement does anything
+    /// more.
     pub fn simple_expression(&self) -> Option<SimpleExpression> {
         let Template::Query(query, _) = &self.template else {
             return None;
@@ -59,13 +60,13 @@ impl Bound {
         self.parts * PART_BYTES
     }
 
-    /// The collections it reads or writes, each with the schema version it was bound to.
+    /// Returns the collections that the statement reads or writes, each with the schema version that it was bound to.
     pub fn schema_versions(&self) -> &Arc<[(CollectionId, SchemaVersion)]> {
         &self.schema_versions
     }
 
-    /// Whether only the session that bound the statement may use it. This is so if it reads the catalog, whose tables show
-    /// the session's settings.
+    /// Whether the bound statement must not be shared with other sessions. This is true if it reads catalog tables, because
+    /// they show the session's settings.
     pub fn is_of_session(&self) -> bool {
         self.reads_catalog
     }
@@ -93,7 +94,7 @@ impl Bound {
         self.owners.iter().map(|(owner, name)| (*owner, name))
     }
 
-    /// Whether it needs [`Environment::sequences`].
+    /// Whether the statement calls sequence functions, and so needs [`Environment::sequences`].
     pub fn calls_sequences(&self) -> bool {
         self.calls_sequences
     }
@@ -103,17 +104,17 @@ impl Bound {
         self.takes_locks
     }
 
-    /// Whether it calls `pg_notify`.
+    /// Whether the statement calls `pg_notify`.
     pub fn notifies(&self) -> bool {
         self.notifies
     }
 
-    /// Whether it may write, lock or notify although it is written as a plain query.
+    /// Whether the statement may write, lock or notify even if it looks like a plain query.
     pub fn has_effects(&self) -> bool {
         self.notifies || self.calls_routines || matches!(self.template, Template::Parts(..))
     }
 
-    /// Whether its session must serve calls of routines while it runs.
+    /// Whether the statement calls routines, which its session must run during execution.
     pub fn calls_routines(&self) -> bool {
         self.calls_routines
     }
@@ -124,8 +125,8 @@ impl Bound {
         self.procedure.as_ref()
     }
 
-    /// A plan for one execution. `parameters`: values of [`Bound::parameters`] types.
-    /// Fails when a value does not fit where the plan needs it.
+    /// Builds the plan for one execution. `parameters` must have the types of [`Bound::parameters`]. Fails if a value does
+    /// not fit the place where the plan uses it.
     pub fn instantiate(&self, parameters: &[Value], environment: &Environment) -> Result<Plan> {
         self.check_count(parameters)?;
         self.template
@@ -159,7 +160,7 @@ impl Bound {
         }
     }
 
-    /// The collections that it writes, those of its WITH clause included.
+    /// Returns the collections that the statement writes, including those in its `WITH` clause.
     pub fn written_collections(&self) -> Vec<CollectionId> {
         match &self.template {
             Template::Parts(parts, main) => {
@@ -233,9 +234,9 @@ impl Template {
 }
 
 impl Bound {
-    /// Returns a direct request for one row, if the statement needs nothing else: it has no filter, and selects only
-    /// columns whose values are the same in a stored row and in Arrow. The request returns the same rows as the plan would,
-    /// with the columns of [`Bound::columns`].
+    /// Returns a direct request for one row by primary key, if the statement needs no plan. The statement must have no
+    /// other filter, and may select only columns whose values are the same in storage and in Arrow. The request returns the
+    /// same rows as the plan would, with the columns of [`Bound::columns`].
     ///
     /// `key_seed` and `shards` are as in [`Environment`].
     pub fn row_read(

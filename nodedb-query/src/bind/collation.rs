@@ -14,7 +14,7 @@ use sqlparser::ast;
 use super::Binder;
 use super::record::call;
 
-/// The collation of an expression, unless that is the default.
+/// The collation that the binder has derived for an expression. The default collation has no value of this type.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Collation {
     Implicit(String),
@@ -83,8 +83,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Records the collation of the new column `id`, derived from the expressions whose values it holds. An explicit
-    /// collation becomes implicit outside of their query.
+    /// Records the collation of the new column `id`, which holds the values of the expressions `from`. An explicit
+    /// collation of these expressions becomes implicit in the column.
     pub(super) fn inherit_collation<'e>(
         &mut self,
         id: ColumnId,
@@ -141,8 +141,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Replaces text operands that are ordered against each other with their collation keys, and returns true. Returns
-    /// false and changes nothing for other types, or if the collation orders by code point.
+    /// Replaces the text operands of a comparison or sort with their collation keys, and returns true. Returns false and
+    /// changes nothing for other types, or if the collation orders by code point.
     pub(super) fn apply_collation(&self, operands: &mut [Expr]) -> Result<bool> {
         let Some(found) = self.common_collation(&*operands) else {
             return Ok(false);

@@ -113,8 +113,8 @@ pub fn policy_condition(
     ))
 }
 
-/// Validates the expression that computes a column's new value in each row. Returns true if it may give different values
-/// for equal rows, because it is volatile or calls a routine.
+/// Validates the expression that computes a column's new values in `ALTER COLUMN … TYPE`. Returns true if it is volatile or
+/// calls a routine, so that equal rows may get different values.
 pub fn check_transform(
     collection: &Arc<Collection>,
     expression: &str,
@@ -138,7 +138,7 @@ pub struct Reads {
     pub generated: BTreeMap<usize, BTreeSet<usize>>,
 }
 
-/// Which columns the expressions in the definition of a collection read.
+/// Returns the columns that a collection's CHECK constraints and generated columns read.
 pub fn reads_of(collection: &Arc<Collection>, context: &BindContext<'_>) -> Result<Reads> {
     let mut binder = Binder::new(context, &[]);
     let (scan, relation) = binder.scan_of(collection)?;
@@ -150,9 +150,10 @@ pub fn reads_of(collection: &Arc<Collection>, context: &BindContext<'_>) -> Resu
     })
 }
 
-/// Returns two ordered lists of literal types: one for a collection's checks, and one for its generated columns and
-/// indexes. A quoted literal takes the type of the column that it is used with, so altering that column's type can change
-/// the result. `conditions` are the predicates of the collection's partial indexes.
+/// Returns the types of the literals in a collection's stored expressions, in order. The first list is for its CHECK
+/// constraints, the second for its generated columns and indexes. `conditions` are the predicates of its partial indexes.
+///
+/// A quoted literal takes the type of the column that it is used with, so altering that column's type can change the lists.
 pub fn literal_types(
     collection: &Arc<Collection>,
     conditions: &[String],
@@ -432,7 +433,8 @@ impl Binder<'_> {
         bound
     }
 
-    /// The generated columns of a collection, in terms of the relation's columns.
+    /// Binds the expressions of a collection's generated columns over the columns of `relation`. Returns each with its
+    /// column's position.
     pub(super) fn generated_of(
         &mut self,
         collection: &Collection,

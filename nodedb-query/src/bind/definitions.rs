@@ -28,13 +28,14 @@ impl BindContext<'_> {
         Lookup::new(self.snapshot())
     }
 
-    /// The OID of the object that a literal of a stored definition names, if there is one.
+    /// Returns the OID of the object that a literal such as `'t'::regclass` names in a stored definition. `None` if there
+    /// is no such object.
     pub fn literal_oid(&self, literal: &ObjectLiteral) -> Option<i64> {
         literal.oid(&self.snapshot(), &Arc::default())
     }
 
-    /// Rewrites an object literal for a stored definition, so that it still names the object that it names under `path`.
-    /// Returns `None` if the literal needs no change or names no object.
+    /// Rewrites a literal such as `'t'::regclass` for a stored definition. The result always names the object that the
+    /// literal finds under the search path `path`. Returns `None` if the literal needs no change or names no object.
     pub fn stored_literal(
         &self,
         literal: &ObjectLiteral,

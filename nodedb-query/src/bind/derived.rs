@@ -31,7 +31,8 @@ impl Derived {
         changed.map(|(at, _)| *at).collect()
     }
 
-    /// The positions of the columns that test all fields of a composite type for NULL.
+    /// Returns the positions of the generated columns whose expressions test all fields of the composite type `type_oid`
+    /// for NULL.
     pub fn testing_all_fields(&self, type_oid: u32) -> Vec<usize> {
         let tests = |e: &Expr| {
             matches!(e, Expr::Call { function, arguments, .. }
@@ -63,8 +64,8 @@ impl Derived {
     }
 }
 
-/// Identifies a check, domain or generation expression of a table. Every stored row has passed it, and must pass it again
-/// when a dump is loaded.
+/// Identifies one rule for a table's rows: a CHECK constraint, a column's domain, or a generated column's expression. Every
+/// stored row has passed the rule, and must pass it again when a dump is loaded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum RowRule {
     /// The check constraint at this position.
@@ -75,7 +76,7 @@ pub enum RowRule {
     Generated(usize),
 }
 
-/// The rules of a table with their bound expressions.
+/// The bound expressions of a table's CHECK constraints, column domains and generated columns.
 #[derive(Default, PartialEq)]
 pub struct RowRules(Vec<(RowRule, Expr)>);
 
@@ -115,7 +116,7 @@ impl RowRules {
             .collect()
     }
 
-    /// The constraints whose result can depend on the labels or the attributes of a type.
+    /// Returns the table's constraints whose result can depend on the enum labels or the attributes of the type `type_oid`.
     pub fn depending_on(&self, type_oid: u32) -> Vec<RowRule> {
         let is_row = |e: &Expr| matches!(e.data_type().element_or_self(), DataType::Record(_));
         let depends = |(rule, e): &&(RowRule, Expr)| {

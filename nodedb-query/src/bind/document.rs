@@ -59,8 +59,8 @@ pub(super) fn field(of: Expr, steps: &[String]) -> Result<Expr> {
     })
 }
 
-/// Rewrites the new value of the field `own` so that it fails if the old value has the wrong type, instead of reading it as
-/// NULL. So `SET n = n + 1` does not erase a text value.
+/// Rewrites `value`, which is assigned to the document field `own`, so that reading the field's old value with the wrong
+/// type is an error instead of NULL. So `SET n = n + 1` does not erase a text value.
 pub(super) fn strict_in(value: Expr, own: &Expr) -> Result<Expr> {
     let strict = function(READ_OWN)?;
     Ok(value.replace(&|part| match part {
@@ -468,7 +468,8 @@ impl Binder<'_> {
         Ok(arguments)
     }
 
-    /// Converts the document fields among an aggregate's arguments as `fields` specifies.
+    /// Converts the aggregate arguments that are document fields. `fields` says whether they are read as a given type, stay
+    /// `jsonb`, or are refused.
     pub(super) fn aggregated_fields(
         &mut self,
         fields: Fields,
@@ -490,7 +491,7 @@ impl Binder<'_> {
         arguments.into_iter().map(read).collect()
     }
 
-    /// `value = ANY (field)`: whether a JSON array has the value.
+    /// Binds `value = ANY (field)`, which tests whether the JSON array in a document field contains the value.
     pub(super) fn in_field(&mut self, value: Expr, array: Expr) -> Result<Expr> {
         if let Some(text) = self.open_parameter(&value)? {
             let values = self.written(&text)?;

@@ -113,7 +113,7 @@ pub(super) fn range(fields: IntervalFields) -> (Field, Field) {
 }
 
 impl Binder<'_> {
-    /// `INTERVAL 'text' field TO field`.
+    /// Binds an interval literal such as `INTERVAL '1 2' DAY TO HOUR`.
     pub(super) fn interval(&mut self, interval: &ast::Interval) -> Result<Expr> {
         match &*interval.value {
             ast::Expr::Value(value) => super::expression::string_value(&value.value)?,

@@ -12,7 +12,7 @@ use nodedb_types::{DataType, Result};
 use super::Binder;
 
 impl Binder<'_> {
-    /// Whether a built-in function of this name can be called with this schema.
+    /// Whether the built-in function `name` can be called as `schema.name`.
     pub(super) fn is_in_schema(&self, schema: &str, name: &str) -> bool {
         if name == nodedb_expr::function::set::EXPAND_ARRAY {
             return schema == nodedb_expr::name::INFORMATION_SCHEMA;
@@ -31,7 +31,8 @@ impl Binder<'_> {
         installed.any(|extension| extension.name.schema() == schema && has_it(extension.package))
     }
 
-    /// Fails with 42883 for a function whose extension is not installed. Notes the call as a dependency otherwise.
+    /// Fails with 42883 if the function belongs to an extension that is not installed. If the extension is installed,
+    /// records it as a dependency.
     pub(super) fn require_extension(
         &mut self,
         name: &str,

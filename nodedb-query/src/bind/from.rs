@@ -38,7 +38,8 @@ pub(super) enum CteBody {
     Unfinished,
     /// A recursive CTE as seen from inside its recursive term: the working table.
     Working(String, Vec<(String, DataType)>),
-    /// The rows of an earlier part of the statement, by its index.
+    /// A CTE that reads the result of an earlier part of the statement, such as a write in `WITH`. Holds the index of that
+    /// part.
     Part(usize),
 }
 
@@ -583,7 +584,7 @@ impl Binder<'_> {
     }
 
     /// Returns tie-breaking sort keys for a single-table query: the table's key columns that are not already in `order`. If
-    /// `order` starts with the first key column, they use its direction.
+    /// `order` starts with the first key column, the added keys sort in the same direction.
     pub(super) fn key_order(scan: &Scan, order: &[SortKey]) -> Vec<SortKey> {
         let collection = &scan.collection;
         let of_key = |at: &usize| (scan.columns[*at], collection.columns[*at].data_type);

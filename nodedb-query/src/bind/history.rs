@@ -54,7 +54,7 @@ pub(super) struct Inherited {
     lending_views: usize,
 }
 
-/// The 42809 for a relation without a history.
+/// Builds the 42809 error for a relation that is not system-versioned.
 pub(super) fn not_versioned(name: &str) -> Failure {
     Failure::new(
         SqlState::WrongObjectType,
@@ -76,7 +76,7 @@ fn version_column(scan: &Scan, at: usize, outer: bool) -> Result<Expr> {
 }
 
 impl Binder<'_> {
-    /// `table FOR SYSTEM_TIME …`.
+    /// Binds a table reference that has a `FOR SYSTEM_TIME` clause.
     pub(super) fn table_at(
         &mut self,
         name: &ast::ObjectName,

@@ -36,7 +36,8 @@ const OF_OWNER: [&str; 3] = ["current_user", "current_role", "user"];
 /// Functions that give the start of the span in which their second argument lies.
 const BUCKETS: [&str; 3] = ["time_bucket", "date_bin", "date_trunc"];
 
-/// A query that can be maintained incrementally, bound with the privileges and row policies of its owner.
+/// The bound query of an incrementally maintained view. It is bound with the privileges and row policies of the view's
+/// owner.
 pub struct Incremental {
     /// The tables that the query reads, in the order of [`View::reads`].
     pub sources: Vec<Arc<Collection>>,
@@ -55,7 +56,8 @@ pub struct Incremental {
     _types: Vec<Pin>,
 }
 
-/// A view column that holds either a source column or the start of the bucket that contains the source column's value.
+/// A column of an incremental view that groups a source column into buckets. It holds the start of the bucket, or the
+/// source value itself.
 #[derive(Clone)]
 pub struct Bucket {
     pub column: usize,
@@ -141,8 +143,8 @@ impl Incremental {
         self.scans.iter().filter(is_it).count()
     }
 
-    /// Returns the columns of a batch of changed rows from `source`: the table's columns and a final boolean. The boolean
-    /// is true for exactly one row image of each change event.
+    /// Returns the columns of a batch of row images (old and new versions of changed rows) from `source`. They are the
+    /// table's columns, plus a boolean that is true for exactly one image of each change event.
     pub fn image_columns(source: &Collection) -> Vec<(String, DataType)> {
         let own = source.columns.iter();
         let own = own.map(|column| (column.name.clone(), column.data_type.unrounded()));
@@ -187,8 +189,8 @@ impl Incremental {
         plans.map(Some)
     }
 
-    /// Plans a query that returns the bucket of each change event in `images`, the changed rows of the bucket's source.
-    /// Rows that the view's owner cannot see are skipped.
+    /// Plans a query that returns the value of the `bucket` column for each change event. `images` holds the changed rows
+    /// of that column's source table. Rows that the view's owner cannot see are skipped.
     pub fn buckets_of(
         &self,
         bucket: &Bucket,

@@ -51,8 +51,8 @@ impl Binder<'_> {
         })
     }
 
-    /// Records which rows of a scanned table may be locked. This is decided while the owner of an enclosing view is known,
-    /// and takes effect only if the locking clause applies to the scan.
+    /// Records which rows of a scanned table the role may lock, in case a locking clause applies to the scan. This is
+    /// decided early, while the binder still knows the owner of any enclosing view.
     pub(super) fn note_lockable_table(&mut self, scan: &Scan) -> Result<()> {
         let table = &scan.collection;
         let mut lockable = self.may_lock(table).map(|()| None);

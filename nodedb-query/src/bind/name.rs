@@ -30,12 +30,12 @@ pub(super) struct NamedRelation {
     /// The schema of a table or view that has no alias. Otherwise `None`.
     pub schema: Option<String>,
     pub columns: Vec<NamedColumn>,
-    /// Columns that `*` and unqualified names leave out, because USING has merged them.
+    /// The columns that a `USING` join has merged. `*` and unqualified names skip them in this relation.
     pub merged: Vec<ColumnId>,
     /// The relation's scan, if the relation is a table.
     pub scan: Option<Arc<Scan>>,
-    /// Whether the relation is a scalar function in `FROM`. Its name, used as an expression, then means the function's
-    /// value.
+    /// Whether the relation is a scalar function in `FROM`. If so, the relation's name can be used as an expression for the
+    /// function's value.
     pub scalar: bool,
     /// The column that holds the document, in a document table. A name that is not a column resolves to a field of this
     /// document.
@@ -57,7 +57,8 @@ pub(super) struct Scope {
 #[derive(Clone, Debug)]
 pub(super) struct MergedColumn {
     pub column: NamedColumn,
-    /// The position in the scope of the join's first relation. `*` lists the merged column before that relation's columns.
+    /// The index, within the scope, of the join's first relation. `*` lists the merged column before that relation's
+    /// columns.
     pub before: usize,
 }
 
@@ -180,7 +181,7 @@ impl Binder<'_> {
         })
     }
 
-    /// A column reference of one or more parts.
+    /// Binds a column reference, which may be qualified, as in `t.a`.
     pub(super) fn column(&mut self, parts: &[Ident]) -> Result<Expr> {
         if let Some(variable) = self.variable(parts)? {
             return Ok(variable);
@@ -340,7 +341,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A relation in scope by its name, for `t.*` and functions of a relation.
+    /// Looks up a relation in scope by name, for `t.*` and for functions that take a relation.
     pub(super) fn relation_in_scope(
         &self,
         schema: Option<&str>,

@@ -327,7 +327,7 @@ impl Binder<'_> {
         Ok(if negated { call.negate() } else { call })
     }
 
-    /// `SIMILAR TO`: a match of the regular expression that the pattern stands for.
+    /// Binds `SIMILAR TO` by translating its pattern into a regular expression match.
     pub(super) fn similar_to(
         &mut self,
         negated: bool,
@@ -348,7 +348,7 @@ impl Binder<'_> {
         Ok(if negated { call.negate() } else { call })
     }
 
-    /// `left op ANY (right)` and ALL: over a subquery or an array.
+    /// Binds `left op ANY (right)` or `left op ALL (right)`, where `right` is a subquery or an array.
     pub(super) fn quantified(
         &mut self,
         left: &ast::Expr,

@@ -17,9 +17,9 @@ use super::from::named;
 use super::name::{NamedColumn, NamedRelation};
 use crate::context::BindContext;
 
-/// Tests stored rows against the bounds of their partition and of the tables above it.
+/// Tests whether stored rows satisfy the bounds of their partition and of its ancestors.
 pub struct PartitionCheck {
-    /// The positions of the columns that a batch must have.
+    /// The positions of the table columns that the check reads. An input batch must have these columns.
     pub columns: Vec<usize>,
     condition: Expr,
 }
@@ -167,7 +167,8 @@ impl Binder<'_> {
         Ok(level.sorted())
     }
 
-    /// A scan of a partition. It gets its id when it is planned, and does not count as a relation of the statement.
+    /// Creates a scan of a leaf partition. The scan gets its id during planning, and does not count as one of the
+    /// statement's relations.
     pub(super) fn leaf_scan(
         &mut self,
         table: &Arc<Collection>,

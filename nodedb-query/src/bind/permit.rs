@@ -19,7 +19,7 @@ use super::name::{NamedColumn, NamedRelation};
 /// Proof that the privilege check of a statement has passed.
 pub(super) struct Permitted(());
 
-/// Roles, each with the name of one object that it owns.
+/// Maps each owning role to the name of one object that it owns.
 pub(super) type Owners = BTreeMap<RoleId, RelationName>;
 
 /// A read of a relation on which the role lacks table-level `SELECT`. Column privileges are checked for it after binding.
@@ -72,8 +72,8 @@ impl Binder<'_> {
         entry.or_insert_with(|| name.clone());
     }
 
-    /// Records that the statement reads a relation, for the privilege check after binding. Only column references from this
-    /// point on count.
+    /// Records that the statement reads a relation, for the privilege check after binding. The check ignores column
+    /// references that were bound before this call.
     pub(super) fn reads(&mut self, relation: Relation, columns: &[ColumnId], is_written: bool) {
         let who = self.who();
         if matches!(&relation, Relation::Table(table) if who.unrestricted_tables.contains(&table.name))

@@ -180,8 +180,8 @@ impl Binder<'_> {
         bound
     }
 
-    /// Binds the condition of a row policy that is being created. Its names are looked up as in the current statement, and
-    /// recorded.
+    /// Binds the condition of a row policy that is being created. Names in the condition are resolved as in the current
+    /// statement, and the resolutions are recorded.
     pub(super) fn new_policy(
         &mut self,
         collection: &Collection,
@@ -315,7 +315,8 @@ pub fn rows_seen(
     })))
 }
 
-/// The filter of a change stream as a test of stored rows. It may only depend on the row, like an index expression.
+/// Compiles the filter `condition` of a change stream into a test on stored rows. Like an index expression, the condition
+/// may depend only on the row.
 pub fn stream_filter(
     collection: &Arc<Collection>,
     condition: &str,
@@ -414,8 +415,8 @@ impl fmt::Debug for PolicyTest {
     }
 }
 
-/// Filters a scan by the condition `allowed`. The statement's own expressions never see the other rows, even if the
-/// condition depends on more than the row.
+/// Filters a scan by the row policy condition `allowed`. The statement's own expressions are never evaluated on rejected
+/// rows, even if the condition has a subquery or calls a routine.
 pub(super) fn under(mut scan: Rel, allowed: Expr) -> Rel {
     let mut is_plain = !allowed.has_subquery() && !allowed.calls_routine();
     if let Rel::Scan(scan) = &mut scan {

@@ -46,7 +46,8 @@ pub(super) fn not_boolean() -> Failure {
 }
 
 impl Binder<'_> {
-    /// The elements of `ARRAY[…]`, unless they are written as arrays themselves.
+    /// Returns the elements of a one-dimensional `ARRAY[…]` constructor. Returns `None` for a nested array or any other
+    /// expression.
     pub(super) fn written_scalars<'e>(&self, e: &'e ast::Expr) -> Option<Cow<'e, [ast::Expr]>> {
         let inner = match e {
             ast::Expr::Cast { expr, .. } => expr,

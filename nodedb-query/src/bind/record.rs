@@ -35,7 +35,7 @@ pub(super) struct Rows {
     pub has_collations: bool,
     /// The user-defined types that a definition uses. They are collected while its names are resolved.
     pub used: BTreeSet<RelationName>,
-    /// An expression of a table's definition is being bound.
+    /// Whether the expression being bound is part of a table's definition.
     pub is_in_definition: bool,
     /// The first column of each relation on the nullable side of an outer join.
     nullable: HashSet<ColumnId>,
@@ -70,7 +70,7 @@ fn is_open_row(e: &Expr) -> bool {
     matches!(e, Expr::Call { function, returns: DataType::Record(of), .. } if std::ptr::eq(*function, &ROW) && of.is_anonymous())
 }
 
-/// The row before the `.*` of `(row).*`.
+/// Returns `row` if the expression has the form `(row).*`.
 pub(super) fn expanded_row(e: &ast::Expr) -> Option<&ast::Expr> {
     let ast::Expr::CompoundFieldAccess { root, access_chain } = e else {
         return None;
@@ -107,7 +107,7 @@ fn fields_of(row: &Expr) -> Option<std::sync::Arc<[Field]>> {
 }
 
 impl Binder<'_> {
-    /// Keeps the definition of a type for as long as the bound statement.
+    /// Keeps the definition of a user-defined type alive for the lifetime of the bound statement.
     pub(super) fn pin_type(&mut self, data_type: DataType) {
         if self.resolver.is_some() {
             let catalog = &self.context.catalog;
@@ -123,11 +123,11 @@ impl Binder<'_> {
         }
     }
 
-    /// Rewrites a function call so that each argument that means a whole row becomes the expression `t.*`. Returns `None`
-    /// if there is no such argument.
+    /// Rewrites a function call so that each argument that names a whole row becomes `t.*`. Returns `None` if there is no
+    /// such argument.
     ///
-    /// A bare name normally means a field if a document table is in scope. But in `to_jsonb(t)` it means the row, with
-    /// every engine.
+    /// If a document table is in scope, a bare name normally refers to a document field. But in a call such as
+    /// `to_jsonb(t)`, it refers to the row, whatever the table's engine.
     pub(super) fn with_whole_rows(&self, call: &ast::Function) -> Option<ast::Expr> {
         use ast::{FunctionArg::Unnamed, FunctionArgExpr as Argument, FunctionArguments::List};
         let makes_json = || {
@@ -381,7 +381,8 @@ impl Binder<'_> {
         Ok(names.zip(all).collect())
     }
 
-    /// `IS NULL` or `IS NOT NULL`. A row is NULL if all of its fields are, and not NULL if none is.
+    /// Binds `IS NULL` or `IS NOT NULL`. For a row value, `IS NULL` is true if all fields are NULL, and `IS NOT NULL` is
+    /// true if none is.
     pub(super) fn null_test(&mut self, e: &ast::Expr, is_null: bool) -> Result<Expr> {
         if let Some(items) = row_of(e) {
             return self.row_is_null(&items, !is_null);
@@ -398,7 +399,7 @@ impl Binder<'_> {
         })
     }
 
-    /// `t.*` as a value. `t` may also be a variable.
+    /// Binds `t.*` as a single row value. `t` may be a relation or a routine variable.
     pub(super) fn starred_row(&mut self, name: &ast::ObjectName) -> Result<Expr> {
         let parts: Vec<ast::Ident> = name_parts(name)?.into_iter().cloned().collect();
         if let Some(row) = self.whole_row(&parts)? {
@@ -480,7 +481,7 @@ impl Binder<'_> {
         }))
     }
 
-    /// Notes the relations that a join extends with NULLs.
+    /// Records the relations on the nullable side of an outer join.
     pub(super) fn note_nullable(&mut self, kind: JoinKind, left: &Scope, right: &Scope) {
         let left = matches!(kind, JoinKind::Right | JoinKind::Full).then_some(left);
         let right = matches!(kind, JoinKind::Left | JoinKind::Full).then_some(right);
@@ -557,7 +558,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Turns a relation whose only column is a row, such as a function in FROM, into one with a column for each field.
+    /// Expands a relation's single row-valued column into one column per field. This is used for a function in `FROM` that
+    /// returns a row.
     pub(super) fn spread_row(
         &mut self,
         rel: Rel,

@@ -149,7 +149,8 @@ impl Binder<'_> {
         self.call(registry.type_name(), vec![oid], Span::empty())
     }
 
-    /// Converts the text `e` to an object identifier, such as a `regclass`, if it is compared with one (`other`).
+    /// If `other` has an object identifier type such as `regclass`, converts the text `e` to that type so that the two can
+    /// be compared.
     pub(super) fn beside_registered(&mut self, e: Expr, other: &Expr) -> Result<Expr> {
         let is_name = matches!(e, Expr::Unknown(Unknown::Text(..)))
             || matches!(type_of(&e), Some(DataType::Text(_)));

@@ -388,8 +388,8 @@ impl Binder<'_> {
     }
 }
 
-/// Whether an index is visible to scans. An invalid full-text index is, because it defines what a text search means. Views
-/// and policies with a search can then still be bound, and only planning the search fails.
+/// Whether scans can see an index. They can even see an invalid full-text index, because it defines what a text search
+/// means. So a view or policy with such a search still binds, and fails only when it is planned.
 pub(super) fn is_for_scans(index: &nodedb_types::Index) -> bool {
     match index.state {
         IndexState::WriteOnly => false,

@@ -15,7 +15,8 @@ use super::Binder;
 use super::name::{NamedColumn, Scope};
 use crate::context::BindContext;
 
-/// The meaning of one name. Equal meanings compare equal across schema changes.
+/// What one name in a view or row policy resolves to. Resolutions from before and after a schema change are equal if the
+/// name kept its meaning.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Resolution {
     /// A column; `position` is its position in the table, if the relation is a table.
@@ -46,14 +47,15 @@ pub struct Origin {
     item: Option<usize>,
 }
 
-/// The resolutions of a view's query, in binding order. Fails if the query no longer binds.
+/// Returns what each name in a view's query resolves to, in binding order. Fails if the query no longer binds.
 pub fn view_resolutions(view: &Arc<View>, context: &BindContext<'_>) -> Result<Vec<Resolution>> {
     let mut binder = Binder::recording(context);
     binder.query_of_view(view)?;
     Ok(binder.resolutions.unwrap_or_default())
 }
 
-/// The resolutions of a policy's condition, in binding order. Fails if the condition no longer binds.
+/// Returns what each name in a row policy's condition resolves to, in binding order. Fails if the condition no longer
+/// binds.
 pub fn policy_resolutions(
     table: &Arc<Collection>,
     condition: &Condition,

@@ -41,7 +41,7 @@ use crate::context::BindContext;
 #[derive(Debug, Clone)]
 pub struct Rename {
     pub table: RelationName,
-    /// The column's position. `None`: the table itself is renamed.
+    /// The position of the renamed column, or `None` if the table itself is renamed.
     pub column: Option<usize>,
     pub to: String,
     /// The schema that the table moves to.
@@ -49,7 +49,7 @@ pub struct Rename {
 }
 
 impl Rename {
-    /// A new name or schema for a table, a view or a sequence.
+    /// Describes giving a table, view or sequence a new name or schema.
     pub fn of_relation(from: &RelationName, to: &RelationName) -> Rename {
         Rename {
             table: from.clone(),
@@ -77,8 +77,8 @@ pub(super) struct Renamed {
 }
 
 impl Renamed {
-    /// Carries the rename over to a relation that exposes this relation's columns under the same names. `ids` maps each
-    /// column id here to its id there.
+    /// Translates the effect of a rename to an outer relation that exposes the same columns under the same names. `ids`
+    /// maps each inner column id to its outer id.
     pub(super) fn passed_on(self, ids: &[(ColumnId, ColumnId)]) -> Renamed {
         let found = ids.iter().find(|(own, _)| Some(*own) == self.column);
         Renamed {
@@ -311,7 +311,7 @@ impl Binder<'_> {
         })
     }
 
-    /// Notes that `written` in `FROM` is the table or view `name`, which is bound to `relation`.
+    /// Records that the name `written` in `FROM` resolves to the table or view `name`. `relation` is the bound `FROM` item.
     pub(super) fn note_relation(
         &mut self,
         (written, alias): (&ast::ObjectName, Option<&ast::TableAlias>),
@@ -382,8 +382,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Notes that `written`, if it is a string literal, names a relation. The literal follows a rename, and in a routine
-    /// it gets its schema.
+    /// Records that a string literal names a relation, as in `nextval('s')`. The stored literal is updated when the
+    /// relation is renamed, and is schema-qualified in a routine body. Does nothing if `written` is not a string literal.
     pub(super) fn note_relation_literal(&mut self, written: &Expr) {
         let (Some(_), Expr::Value(literal)) = (&self.resolver, written) else {
             return;
@@ -406,8 +406,8 @@ impl Binder<'_> {
         resolver.edits.operands.insert(literal.span.start, text);
     }
 
-    /// Notes that `written`, if it is a string literal, names an object other than a relation. The literal gets the
-    /// schemas that it needs in the stored text.
+    /// Records that a string literal names an object other than a relation, as in `'t'::regtype`. The stored literal is
+    /// schema-qualified where necessary. Does nothing if `written` is not a string literal.
     pub(super) fn note_object_literal(&mut self, registry: Registry, written: &Expr) {
         let (Some(resolver), Expr::Value(value)) = (&mut self.resolver, written) else {
             return;
@@ -426,8 +426,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Notes that a name means `column`, or a field in it, `depth` scopes up. The first `qualifiers` of its parts name
-    /// the relation.
+    /// Records that the dotted name `parts` resolves to `column` or to a field inside it. `qualifiers` is the number of
+    /// leading parts that name the relation, and `depth` is the number of scopes up to that relation.
     pub(super) fn note_column(
         &mut self,
         parts: &[Ident],
@@ -563,7 +563,7 @@ impl Binder<'_> {
             .insert(join.relation.span().start, columns);
     }
 
-    /// Notes that a key of `GROUP BY` is the item at `position`, from 0, of the select list.
+    /// Records that a `GROUP BY` key refers to the select list item at the zero-based `position`.
     pub(super) fn note_group_key(&mut self, key: &Expr, position: usize) {
         if let (Some(resolver), Expr::Identifier(name)) = (&mut self.resolver, key) {
             let number = Expr::value(ast::Value::Number((position + 1).to_string(), false));

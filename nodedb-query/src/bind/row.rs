@@ -180,7 +180,7 @@ impl Binder<'_> {
         ]))
     }
 
-    /// `e BETWEEN low AND high`, in either order when it is SYMMETRIC.
+    /// Binds `e BETWEEN low AND high`. With `SYMMETRIC`, the bounds may be in either order.
     pub(super) fn between(
         &mut self,
         e: &ast::Expr,

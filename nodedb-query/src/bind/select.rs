@@ -228,7 +228,7 @@ impl Binder<'_> {
         })
     }
 
-    /// Gives each of a query's columns an id of its own, so that they are told apart by position.
+    /// Ensures that each output column of a query has a distinct column id, adding a projection if necessary.
     pub(super) fn single_columns(&mut self, query: &mut Query) {
         let ids = query.columns.iter().map(|(id, _)| *id);
         if query.rel.columns().into_iter().map(|(id, _)| id).eq(ids) {
@@ -244,7 +244,7 @@ impl Binder<'_> {
         query.rel = Rel::Project { input, expressions };
     }
 
-    /// Gives a query's columns these types.
+    /// Casts a query's output columns to `types`.
     pub(super) fn cast_output(&mut self, query: &mut Query, types: &[DataType]) -> Result<()> {
         if query
             .columns
@@ -515,7 +515,8 @@ impl Binder<'_> {
         self.finish_select(rel, items, keys, is_distinct, on)
     }
 
-    /// The select list, wildcards expanded; every type is resolved.
+    /// Binds a select list and returns each item's name and expression. Wildcards are expanded, and unknown types are
+    /// resolved.
     pub(super) fn select_list(&mut self, items: &[ast::SelectItem]) -> Result<Vec<(String, Expr)>> {
         let into = self.into.take().unwrap_or_default();
         let mut list = Vec::new();

@@ -82,7 +82,7 @@ impl Binder<'_> {
         arguments
     }
 
-    /// The operator of `pg_trgm` that has this symbol, if that is installed and the operands are texts.
+    /// Returns the `pg_trgm` operator with this symbol, if the extension is installed and both operands are text.
     pub(super) fn trigram_operator(
         &self,
         symbol: &str,

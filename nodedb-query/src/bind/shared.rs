@@ -78,8 +78,8 @@ impl Binder<'_> {
         Ok(e.clone())
     }
 
-    /// Prepares an operand for repeated use. Returns the expression to put at each use, and the value to pass to
-    /// [`with_shared`] if the operand is computed only once.
+    /// Prepares an operand that is used several times. Returns the expression to put at each use. If the operand is to be
+    /// computed once instead of copied, also returns the value to pass to [`with_shared`].
     pub(super) fn share(&self, e: Expr) -> (Expr, Option<Expr>) {
         let is_costly = || {
             e.any(|part| {

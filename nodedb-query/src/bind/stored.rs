@@ -31,11 +31,12 @@ pub enum Place<'a> {
     Constraint(DataType),
 }
 
-/// The literals of a definition that are read as an enum or a row, each with its position in the text.
+/// The enum and row literals in a stored definition, each with its position in the text.
 pub(super) type Literals = Vec<(u32, Value)>;
 
-/// Binds a stored definition again for `ALTER TYPE`. Returns its result types, and its text with each enum or row literal
-/// rewritten for the type that `link` returns. The text is a 0A000 error if such a literal cannot be located.
+/// Binds a stored definition again for `ALTER TYPE`, and returns its result types and its new text. Each enum or row
+/// literal is rewritten for the new type, which `link` supplies. If such a literal cannot be located, a 0A000 error takes
+/// the place of the text.
 pub fn rebound(
     place: Place<'_>,
     definition: &str,
@@ -87,7 +88,8 @@ pub fn rebound(
 }
 
 impl Binder<'_> {
-    /// Notes a literal of the definition that is being resolved. `position` is 0 if it is not known.
+    /// Records an enum or row literal in the definition being resolved. `position` is its position in the text, or 0 if
+    /// unknown.
     pub(super) fn note_literal(&mut self, position: u32, value: &Value, of: DataType) {
         if self.resolver.is_some() && of.needs_definition() {
             self.rows.literals.push((position, value.clone()));

@@ -39,7 +39,7 @@ impl Binder<'_> {
         bound
     }
 
-    /// Binds the stored text of a view or a policy.
+    /// Runs `bind` for the text of a view or policy that is already stored. Name resolutions are not recorded meanwhile.
     pub(super) fn existing<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
         let before = std::mem::replace(&mut self.definition.is_existing, true);
         let bound = self.unresolved(bind);
@@ -47,11 +47,11 @@ impl Binder<'_> {
         bound
     }
 
-    /// Reads a literal at a position, which is 0 if it is not known.
+    /// Parses a literal as type `of`. `position` is its position in the SQL text, or 0 if unknown.
     ///
-    /// Definitions are stored as text, and every session reads their literals in UTC and the default formats. If the
-    /// literal of a new definition depends on the session, it is stored in ISO form with its offset. Where the text cannot
-    /// be edited, a literal that would change its value fails with 0A000.
+    /// Literals in stored definitions are always read in UTC and the default formats. So a session-dependent literal in a
+    /// new definition is rewritten in ISO form with its offset. Fails with 0A000 if the literal cannot be rewritten and
+    /// would change its value.
     pub(super) fn read_literal(
         &mut self,
         text: &str,
@@ -107,7 +107,7 @@ impl Binder<'_> {
         super::record::call(function, arguments, returns)
     }
 
-    /// Builds a cast whose result depends on session formats such as `DateStyle`. If this cast does not, returns the
+    /// Builds a cast that uses session formats such as `DateStyle`. If the formats do not affect this cast, returns the
     /// operand unchanged as the inner `Err`.
     pub(super) fn cast_in_formats(
         &mut self,
@@ -136,8 +136,8 @@ impl Binder<'_> {
         self.convert(text, to, explicit).map(Ok)
     }
 
-    /// Wraps a function argument so that it is printed in the session's formats, if they change its text. Returns whether
-    /// it did so.
+    /// Wraps a function argument so that it is printed in the session's formats, such as `DateStyle`. Returns false, and
+    /// leaves the argument unchanged, if the formats do not affect its text.
     pub(super) fn show_in_formats(&self, e: &mut Expr, is_json: bool) -> bool {
         let of = e.data_type();
         if !self.formats().change_output(of) {

@@ -15,7 +15,7 @@ use super::name::{NamedColumn, NamedRelation};
 
 pub(super) const CTID: &str = "ctid";
 pub(super) const TABLEOID: &str = "tableoid";
-/// The name of `ctid` in internal statements. No column of a user can capture it, because it has a NUL.
+/// The name by which internal statements refer to `ctid`. It contains a NUL character, so no user column can shadow it.
 pub const INTERNAL_CTID: &str = "\0ctid";
 pub(super) const NAMES: [&str; 3] = [CTID, TABLEOID, INTERNAL_CTID];
 

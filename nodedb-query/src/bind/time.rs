@@ -14,7 +14,8 @@ use super::Binder;
 use super::row::row_of;
 
 impl Binder<'_> {
-    /// Converts to a type with a precision: first to the type without it, in the session's time zone.
+    /// Converts a value to a date or time type that has a precision, such as `timestamp(3)`. The value is converted in the
+    /// session's time zone, and then its seconds are rounded.
     pub(super) fn round_seconds(&mut self, e: Expr, to: DataType, explicit: bool) -> Result<Expr> {
         Ok(match self.convert(e, to.unrounded(), explicit)? {
             e if matches!(to, DataType::Rounded(_, PRECISION_MAX)) => e,

@@ -22,8 +22,9 @@ pub struct Trial {
 }
 
 impl Trial {
-    /// Binds `text`, an expression over `collection`, as the new value of column `target` of `changed`, the table after the
-    /// change. Fails with 42804 if the column does not accept the expression's type.
+    /// Prepares a dry run that computes column `target` from the SQL expression `text`. `collection` is the table before
+    /// the schema change, and `changed` is the table after it. Fails with 42804 if the column does not accept the
+    /// expression's type.
     pub fn new(
         collection: &Arc<Collection>,
         changed: &Collection,

@@ -16,8 +16,8 @@ use super::record::call;
 use super::{Binder, type_of};
 use crate::context::BindContext;
 
-/// The type that a declaration names. Fails with 42704 for an unknown name, and with 0A000 for a domain and for a type
-/// of PostgreSQL that is not supported.
+/// Resolves a type name. Fails with 42704 if the name is unknown, and with 0A000 if it is a domain or an unsupported
+/// PostgreSQL type.
 pub fn resolve_type(declared: &ast::DataType, context: &BindContext<'_>) -> Result<DataType> {
     Binder::new(context, &[]).resolve_type(declared)
 }
@@ -38,7 +38,7 @@ pub fn check_column_type(column: &str, of: DataType) -> Result<()> {
     }
 }
 
-/// Returns the type linked to its current definition in `catalog`.
+/// Returns the type `of`, updated to refer to its current definition in `catalog`.
 pub(crate) fn current_type(catalog: &dyn Catalog, of: DataType) -> DataType {
     let find = |oid| {
         Some(
@@ -101,7 +101,7 @@ impl Binder<'_> {
         Ok(Some(DataType::Record(row).into()))
     }
 
-    /// `enum_first`, `enum_last` and `enum_range`, whose labels come from the type of their arguments.
+    /// Binds a call of `enum_first`, `enum_last` or `enum_range`. The type of the arguments determines the enum.
     pub(super) fn enum_call(&mut self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
         let of = common_type(name, types.iter().copied())

@@ -32,17 +32,17 @@ pub struct Variables {
     /// The maximum number of rows that the routine reads from the query. Later rows must not be locked, and their function
     /// calls must not run.
     pub rows_max: Option<u8>,
-    /// The statement is bound to check a new body, and does not run.
+    /// Whether the statement is bound only to validate a new routine body, and will not run.
     pub is_only_checked: bool,
 }
 
 /// A name by which a statement can refer to a routine's variable. `$1` also counts as a name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Variable {
-    /// The block or routine that can qualify the name.
+    /// The block label or routine name with which the variable's name can be qualified.
     pub label: Option<Arc<str>>,
     pub name: Arc<str>,
-    /// Identifies the variable for the caller. Several names may have one slot.
+    /// The number by which the routine's interpreter identifies the variable. Several names may share one slot.
     pub slot: usize,
     pub shape: Shape,
 }
@@ -71,7 +71,7 @@ pub enum Conflict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VariableUse {
     pub slot: usize,
-    /// The position of a field. `None`: the whole variable.
+    /// The position of the field within the variable, or `None` for the whole variable.
     pub field: Option<usize>,
 }
 
@@ -110,8 +110,8 @@ impl Variable {
 }
 
 impl Variables {
-    /// The arguments of a routine in SQL: `$n`, `name` and `routine.name`. The slot of an argument is its position, and
-    /// its name may be empty. A column hides an argument.
+    /// Creates the variables for the arguments of a SQL routine. Each argument can be written as `$n` and, unless its name
+    /// is empty, as `name` or `routine.name`. Its slot is its position. A column of the same name takes precedence.
     pub fn of_arguments<'a>(
         routine: &str,
         arguments: impl IntoIterator<Item = (&'a str, DataType)>,
@@ -174,7 +174,7 @@ pub fn no_record_field(name: &str, field: &str) -> Failure {
 }
 
 impl Binder<'_> {
-    /// Binds a stored definition, which must not see the variables of the statement.
+    /// Runs `bind` with the routine's variables hidden. Stored definitions must not see them.
     pub(super) fn without_variables<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
         let variables = self.notes.variables.take();
         let was_stored = std::mem::replace(&mut self.definition.is_stored, true);
@@ -233,7 +233,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The variable `$n`. `None` outside of a routine.
+    /// Resolves `$n` as a routine variable. Returns `None` outside a routine.
     pub(super) fn numbered_variable(&mut self, name: &str) -> Result<Option<Expr>> {
         let Some(variables) = self.notes.variables.clone() else {
             return Ok(None);

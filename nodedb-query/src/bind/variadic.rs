@@ -42,7 +42,7 @@ fn variadic(name: &str) -> Option<&'static Function> {
 }
 
 impl Binder<'_> {
-    /// A call whose last argument, `list`, has `VARIADIC` before it.
+    /// Binds a call of the form `name(fixed…, VARIADIC list)`.
     pub(super) fn variadic_call(
         &mut self,
         name: &str,

@@ -79,7 +79,7 @@ fn columns_of(
     Ok(columns)
 }
 
-/// The types that a view's query gives now.
+/// Binds a view's query against the current catalog, and returns the types of its columns.
 pub fn view_types(view: &Arc<View>, context: &BindContext<'_>) -> Result<Vec<DataType>> {
     let mut binder = Binder::new(context, &[]);
     binder.definition.is_view = true;

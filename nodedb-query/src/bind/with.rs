@@ -27,7 +27,7 @@ use super::{Binder, Template};
 /// write.
 #[derive(Default)]
 pub(super) struct Effects {
-    /// The tables' rows have to be counted before the statement runs.
+    /// Whether the statement reads the row counts of tables (`n_live_tup`). The rows must then be counted before it runs.
     pub shows_row_counts: bool,
     /// Whether row policies or a security barrier view hide rows from the statement's role.
     pub hides_rows: bool,
@@ -35,17 +35,18 @@ pub(super) struct Effects {
     pub view: Option<nodedb_types::RelationName>,
     /// The owners of the tables, views and routines that the statement uses.
     pub owners: super::permit::Owners,
-    /// Whether a statement is being bound for execution. A definition that is only checked cannot have parts that run
-    /// first, such as writes in `WITH`.
+    /// Whether the binder is binding a statement for execution, rather than only checking a definition. Only such a
+    /// statement can have parts that run first, such as writes in `WITH`.
     pub is_statement: bool,
     /// Whether the query being bound locks its rows.
     pub locks_rows: bool,
-    /// For each scan id under a locking clause: the condition on the rows that may be locked, or the error if none may be.
+    /// Maps each scan id under a locking clause to the condition that lockable rows must satisfy, if any. Holds an error if
+    /// no rows may be locked.
     pub lockable: HashMap<u32, Result<Option<Expr>>>,
     /// For each scan id under a locking clause: the name by which an `OF` list refers to the scan. `None` inside a `WITH`
     /// query, which is not locked.
     pub lock_names: HashMap<u32, Option<String>>,
-    /// Some expression calls `pg_notify`.
+    /// Whether the statement calls `pg_notify`.
     pub notifies: bool,
     pub parts: Vec<Part>,
     /// The indexes that the definition being resolved needs in order to bind. `None` stands for a table's primary key.
@@ -57,8 +58,8 @@ pub(super) struct Effects {
     pub system_time: Option<super::history::Inherited>,
 }
 
-/// A part of a statement that runs before the rest: a write in a `WITH` clause, or a query that locks rows and so runs only
-/// once.
+/// A part of a statement that runs once, before the main statement. It is either a write in a `WITH` clause or a query that
+/// locks rows.
 pub(super) struct Part {
     pub command: Command,
     pub template: Template,
@@ -116,7 +117,7 @@ impl VirtualTable for PartRows {
 type BoundStatement = (Command, Template, Vec<ResultColumn>);
 
 impl Binder<'_> {
-    /// Binds a query that writes.
+    /// Binds a query that contains an `INSERT`, `UPDATE` or `DELETE`, either as its body or in its `WITH` clause.
     pub(super) fn behind_with(&mut self, query: &ast::Query) -> Result<BoundStatement> {
         if let Some(with) = &query.with {
             self.with_parts(with, true)?;
@@ -152,8 +153,8 @@ impl Binder<'_> {
         self.effects.parts.len() - 1
     }
 
-    /// Combines the main template with the parts that run before it. Queries that nothing reads are dropped, so they lock
-    /// nothing. They exist because the binder binds some queries twice or only to check them.
+    /// Combines the main statement with the parts that run before it. Locking queries whose result is never read are
+    /// dropped, so they lock nothing. Such leftovers arise when the binder binds a query twice or only to check it.
     pub(super) fn with_earlier_parts(&mut self, main: Template) -> Template {
         let mut parts = Vec::new();
         // From the last, because dropping a part drops its references to earlier ones.
@@ -182,7 +183,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Brings the CTEs of a WITH clause into scope; gives their number.
+    /// Brings the CTEs of a `WITH` clause into scope, and returns how many there are.
     pub(super) fn with(&mut self, with: &ast::With) -> Result<usize> {
         self.with_parts(with, false)
     }
@@ -277,8 +278,8 @@ impl Binder<'_> {
         Ok(Query { rel, columns })
     }
 
-    /// Makes `query` a part that runs before the main statement, and returns a query that reads its result. `template`
-    /// builds the template that runs the part.
+    /// Arranges for `query` to run once before the main statement, and returns a query that reads its result. The callback
+    /// `template` turns `query` into its executable form.
     pub(super) fn computed_first(
         &mut self,
         name: &str,

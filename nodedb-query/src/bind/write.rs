@@ -67,7 +67,7 @@ const NEW_VALUES: u32 = u32::MAX / 8;
 /// Ids of the values before it.
 const OLD_VALUES: u32 = NEW_VALUES + COLUMNS_MAX as u32;
 
-/// A bound write.
+/// A bound `INSERT`, `UPDATE` or `DELETE`.
 pub(super) struct WriteTemplate {
     command: Command,
     collection: Arc<Collection>,

@@ -43,7 +43,7 @@ impl Binder<'_> {
         self.call(name, arguments, Span::empty())
     }
 
-    /// Builds a cast whose result depends on the session's time zone or formats. If this cast does not, returns the operand
+    /// Builds a cast that uses the session's time zone or formats. If these do not affect the cast, returns the operand
     /// unchanged as the inner `Err`.
     pub(super) fn cast_in_zone(
         &mut self,
@@ -114,8 +114,8 @@ impl Binder<'_> {
         Ok(Ok(cast))
     }
 
-    /// Rebuilds a call to use the session's time zone, if that affects its result. Otherwise returns `None` and leaves the
-    /// arguments in place, converting any timestamps that the function prints.
+    /// Rebuilds a call to use the session's time zone. Returns `None` if the call needs no rebuilding. Even then, timestamp
+    /// `arguments` that the function prints are converted in place.
     pub(super) fn call_in_zone(
         &mut self,
         function: &'static Function,

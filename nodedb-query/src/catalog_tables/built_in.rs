@@ -332,7 +332,8 @@ static CLASSES: LazyLock<Vec<Class>> = LazyLock::new(|| {
     all
 });
 
-/// The OID of the operator class that an index names for a column, or else of the default one for the column's type.
+/// Returns the OID of an index column's operator class: the class called `name`, or else the default class for the type
+/// `of`.
 pub(super) fn class_oid(method: &str, name: Option<&str>, of: DataType) -> i64 {
     let own = match of {
         DataType::Array(_) => ANY_ARRAY,

@@ -37,7 +37,7 @@ pub(super) struct Constraint {
 }
 
 pub(super) enum Kind {
-    /// A primary key, `UNIQUE` or `EXCLUDE`.
+    /// A constraint that is backed by an index: `PRIMARY KEY`, `UNIQUE` or `EXCLUDE`.
     Indexed(Listed),
     Check(Arc<Collection>, Check),
     /// A foreign key, with its table and the index that it references.

@@ -493,8 +493,8 @@ fn names(reads: &[(RelationName, usize)]) -> impl Iterator<Item = &RelationName>
     reads.iter().map(|(name, _)| name)
 }
 
-/// The system-versioned tables whose history a view, an unquoted routine or a policy may read. Their primary keys show
-/// [`nodedb_expr::catalog::VERSIONING_OPTION`].
+/// Returns the system-versioned tables whose history may be read by a view, an unquoted routine body or a policy. For
+/// dumps, the primary keys of these tables are shown with the option [`nodedb_expr::catalog::VERSIONING_OPTION`].
 pub(super) fn read_histories(
     snapshot: &Snapshot,
     tables: &[Arc<Collection>],

@@ -16,7 +16,7 @@ pub(crate) struct Description {
     pub object: i64,
     /// The name of the catalog table that lists the object.
     pub class: &'static str,
-    /// The number of a column; 0 for the object itself.
+    /// The number of the column that the comment describes, or 0 if it describes the whole object.
     pub column: i32,
     pub text: String,
 }

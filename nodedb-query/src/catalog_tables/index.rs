@@ -94,7 +94,7 @@ impl Listed {
             .map_or(ReferenceTiming::Always, |own| own.timing)
     }
 
-    /// The key's columns, then the included ones.
+    /// Returns the positions of the index's key columns, followed by those of its `INCLUDE` columns.
     pub fn columns(&self) -> impl Iterator<Item = usize> {
         self.index
             .columns
@@ -103,7 +103,7 @@ impl Listed {
             .copied()
     }
 
-    /// The number of a column as `indkey` has it: 0 for an expression.
+    /// Returns a column's entry in `pg_index.indkey`: its one-based number, or 0 for an expression.
     pub fn number(&self, column: usize) -> i16 {
         if self.table.columns[column].is_hidden {
             0
@@ -112,7 +112,7 @@ impl Listed {
         }
     }
 
-    /// The expressions among its columns.
+    /// Returns the SQL text of each index column that is an expression.
     pub fn expressions(&self) -> impl Iterator<Item = &str> {
         let columns = self.index.columns.iter().map(|at| &self.table.columns[*at]);
         columns
@@ -170,7 +170,7 @@ pub(super) fn definition(
     text
 }
 
-/// ` INCLUDE (…)`, or nothing.
+/// Returns the ` INCLUDE (…)` clause of an index, or an empty string if it has none.
 pub(super) fn included(table: &Collection, index: &Index) -> String {
     match &index.included[..] {
         [] => String::new(),
@@ -178,7 +178,7 @@ pub(super) fn included(table: &Collection, index: &Index) -> String {
     }
 }
 
-/// ` WITH (…)`, or nothing.
+/// Returns the ` WITH (…)` clause of an index, or an empty string if it has none.
 pub(super) fn options(index: &Index) -> String {
     let all = index.options.iter().chain(&index.properties.storage);
     let all: Vec<String> = all
@@ -191,7 +191,7 @@ pub(super) fn options(index: &Index) -> String {
     }
 }
 
-/// The column or expression at a position of the index, with its operator class and its order.
+/// Returns the SQL for the index element at position `at`: its column or expression, operator class and sort order.
 pub(super) fn element(
     table: &Collection,
     index: &Index,
@@ -218,8 +218,8 @@ pub(super) fn element(
     .concat()
 }
 
-/// Returns the SQL for an index column: its quoted name, or the expression of a hidden column. A document field that has
-/// become a column is printed like any other column.
+/// Returns the SQL for an index column: its quoted name, or its expression if the column is hidden. If the expression names
+/// a document field that has since become a column, returns that column's name.
 pub(super) fn value(table: &Collection, column: usize, show: Show<'_>) -> String {
     let column = &table.columns[column];
     if !column.is_hidden {

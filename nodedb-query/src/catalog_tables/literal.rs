@@ -23,7 +23,7 @@ pub struct ObjectLiteral {
 }
 
 impl ObjectLiteral {
-    /// The literals in the SQL text of a stored definition.
+    /// Finds all object literals, such as `'t'::regclass`, in the SQL text of a stored definition.
     pub fn all_in(definition: &str) -> Vec<ObjectLiteral> {
         if !definition.contains('\'') || !definition.to_ascii_lowercase().contains("reg") {
             return Vec::new();

@@ -87,7 +87,7 @@ pub(super) fn namespace_of(catalog: &Arc<dyn Catalog>, name: &RelationName) -> i
     )
 }
 
-/// A type's name for its OID and modifier, `???` for an unknown one, as PostgreSQL prints it.
+/// Formats a type's name from its OID and modifier, as PostgreSQL does. Returns `???` for an unknown OID.
 pub(crate) fn format_type(oid: i64, modifier: i32) -> String {
     let known = u32::try_from(oid).ok().and_then(DataType::from_oid);
     match (oid, known) {

@@ -53,7 +53,7 @@ pub(super) fn extension_view(
         .then_some(layout)
 }
 
-/// Whether [`extension_view`] has a view of this name, once the extension is installed.
+/// Whether `name` is one of the `pg_stat_statements` views (see [`extension_view`]). The extension need not be installed.
 pub(super) fn is_extension_view(name: &str) -> bool {
     OF_EXTENSION.iter().any(|layout| *layout.name == *name)
 }

@@ -162,7 +162,7 @@ fn limit_text(limit: &Limit<String>) -> &str {
     }
 }
 
-/// `FOR VALUES …` or `DEFAULT`.
+/// Returns a partition's bound as SQL: `FOR VALUES …` or `DEFAULT`.
 pub(super) fn bound_definition(catalog: &Arc<dyn Catalog>, table: &Collection) -> Option<String> {
     let limits = |all: &[Limit<String>]| all.iter().map(limit_text).collect::<Vec<_>>().join(", ");
     Some(match literals(&*catalog.parent(table)?, table.bound()?)? {

@@ -13,10 +13,10 @@ use super::{Row, Snapshot, Table, built_in, named};
 
 pub(super) static TABLES: &[Table] = &[named("pg_type", types), named("pg_range", ranges)];
 
-/// Types from this OID on come from extensions in PostgreSQL, and are in the schema `public`.
+/// The lowest OID of the types that PostgreSQL gets from extensions. Such types are listed in the schema `public`.
 pub(super) const EXTENSION_TYPES: i64 = 16_384;
 
-/// Pseudo-types that only signatures have.
+/// The OIDs and names of the pseudo-types that appear only in function signatures.
 pub(super) const POLYMORPHIC: [(i64, &str); 4] = [
     (705, "unknown"),
     (2276, "any"),
@@ -113,7 +113,7 @@ fn identify(of: Declared) -> (i64, i32) {
     }
 }
 
-/// `atttypid` and `atttypmod`.
+/// Returns a column's type OID and type modifier, for `atttypid` and `atttypmod`.
 pub(super) fn type_of_column(column: &Column) -> (i64, i32) {
     match column.shown_as {
         Some(own) => (own.oid().into(), -1),

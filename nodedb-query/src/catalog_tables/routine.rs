@@ -54,7 +54,7 @@ pub(crate) fn routine_oid(routine: &Routine) -> i64 {
     collection_oid(routine.id)
 }
 
-/// A routine as `regproc` and `regprocedure` name it.
+/// The name of a routine, as the types `regproc` and `regprocedure` show it.
 pub(crate) struct RoutineName {
     pub routine: Arc<Routine>,
     /// Whether an unqualified call finds the routine.

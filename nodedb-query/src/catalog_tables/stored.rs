@@ -27,10 +27,10 @@ pub(crate) trait DefinitionBinder: Send + Sync {
     /// Whether a built-in function has this name.
     fn is_built_in(&self, name: &str) -> bool;
 
-    /// The query of a view in which every name of an object has its schema.
+    /// Returns a view's query with all object names schema-qualified.
     fn qualified_view(&self, view: &View, context: &BindContext<'_>) -> Result<String>;
 
-    /// The condition of a policy in which every name of an object has its schema.
+    /// Returns a policy's condition with all object names schema-qualified.
     fn qualified_policy(
         &self,
         table: &Arc<Collection>,
@@ -49,10 +49,10 @@ pub(crate) trait DefinitionBinder: Send + Sync {
         context: &BindContext<'_>,
     ) -> Vec<(CollectionId, Option<IndexId>)>;
 
-    /// Whether a column that was added later would change the meaning of a view's text.
+    /// Whether creating the view again from its text would change its meaning, because of a column that was added later.
     fn is_view_shadowed(&self, view: &Arc<View>, context: &BindContext<'_>) -> bool;
 
-    /// Whether a column that was added later would change the meaning of a policy's text.
+    /// Whether creating the policy again from its text would change its meaning, because of a column that was added later.
     fn is_policy_shadowed(
         &self,
         table: &Arc<Collection>,
@@ -90,7 +90,8 @@ pub(super) fn bare(text: &str) -> String {
     Edits::default().text(&tree)
 }
 
-/// An expression with the parentheses that PostgreSQL puts around an operator.
+/// Encloses the text of an operator expression in parentheses, as PostgreSQL prints it. Names, literals, calls, casts and
+/// `CASE` get none.
 pub(super) fn parenthesized(text: &str) -> String {
     let text = bare(text);
     match parse::expression(&text) {
@@ -107,7 +108,7 @@ pub(super) fn parenthesized(text: &str) -> String {
     }
 }
 
-/// The positions of the columns that an expression over one row names, in the order of the text.
+/// Returns the positions of the table columns that the SQL expression `text` references, in order of appearance.
 pub(super) fn columns_in(table: &Collection, text: &str) -> Vec<usize> {
     let mut found = Vec::new();
     let Ok(tree) = parse::expression(text) else {
@@ -174,7 +175,8 @@ impl Snapshot {
         all
     }
 
-    /// The types, routines and relations that the literals of a stored text name, by their OIDs.
+    /// Returns the kind and OID of each type, routine or relation that a stored definition names in a literal such as
+    /// `'t'::regclass`.
     pub(super) fn literal_targets(&self, text: &str) -> Vec<(Registry, i64)> {
         let target = |literal: ObjectLiteral| {
             let oid = literal.oid(self, &Arc::default())?;

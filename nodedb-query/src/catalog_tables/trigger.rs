@@ -193,7 +193,8 @@ fn condition(snapshot: &Snapshot, trigger: &Trigger) -> Option<Expr> {
     .ok()
 }
 
-/// The `CREATE TRIGGER` statement. With `is_pretty`, a table in `public` has no schema, and `WHEN` is shown as written.
+/// Returns the `CREATE TRIGGER` statement of a trigger. With `is_pretty`, the schema `public` is omitted from the table's
+/// name, and the `WHEN` condition is shown as written.
 pub(super) fn definition(
     snapshot: &Snapshot,
     table: &Collection,

@@ -19,7 +19,7 @@ pub(super) static TABLES: &[Table] = &[table_of(
 /// The first OID of labels.
 const LABEL_OIDS: i64 = 7 << 28;
 
-/// Every type of the catalog, and the row type of every table and view, by OID.
+/// Returns the OID and name of every user-defined type, including the row types of tables and views.
 pub(crate) fn named_types(catalog: &Arc<dyn Catalog>) -> Vec<(i64, RelationName)> {
     let entry = |id, name: &RelationName| (i64::from(of_type(id)), name.clone());
     let mut all: Vec<_> = catalog

@@ -2,7 +2,8 @@
 
 use std::process::Child;
 
-/// Asks a node to stop. The child must not have been waited for, or its id may be another process's.
+/// Sends `SIGTERM` to a node's process. Do not call this after waiting for the child, because its process id may have been
+/// reused.
 pub fn terminate(child: &Child) {
     // SAFETY: kill takes two numbers and no pointers.
     unsafe { libc::kill(child.id() as libc::pid_t, libc::SIGTERM) };

@@ -106,7 +106,8 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Starts Raft, and returns once the node's planes run as a follower. A new node first waits for its snapshot.
+    /// Starts Raft, and returns once the node is running as a follower. A new node first waits to receive a snapshot of the
+    /// cluster's data.
     pub fn start(setup: Setup, lock: File, sockets: Sockets, peers: PeerSocket) -> Result<Member> {
         let (config, addresses) = (&setup.config, sockets.addresses);
         let settings = ClusterConfig {

@@ -31,8 +31,8 @@ pub fn recover(data_dir: &Path) -> Result<String> {
     admin::recover(data_dir)
 }
 
-/// Fails with XX001 for a data directory that has run in a cluster and lost its identity. As a single node it would
-/// take writes that its cluster never sees (W4).
+/// Fails with XX001 if the data directory has been part of a cluster but its `identity` file is missing. Started as a
+/// single node, it would accept writes that its cluster never sees (W4).
 pub(crate) fn refuse_lost_identity(data_dir: &Path) -> Result<()> {
     if is_member(data_dir) || admin::last_port(data_dir).is_none() {
         return Ok(());
@@ -41,7 +41,7 @@ pub(crate) fn refuse_lost_identity(data_dir: &Path) -> Result<()> {
     nodedb_data::inventory::refuse(&[identity])
 }
 
-/// Locks the data directory of a member, or the empty one of a node that is about to join.
+/// Locks the data directory of a cluster node. The directory may be empty if the node is about to join.
 pub(crate) fn lock(config: &Config) -> Result<File> {
     match is_member(&config.data_dir) {
         true => data_dir::lock(&config.data_dir),
@@ -54,7 +54,7 @@ pub(crate) fn lock(config: &Config) -> Result<File> {
     }
 }
 
-/// The socket for the other nodes, and the address at which they reach it.
+/// The socket on which this node listens for the other cluster nodes, and the address that they connect to.
 pub(crate) struct PeerSocket {
     listener: TcpListener,
     address: String,

@@ -9,7 +9,7 @@ use super::matrix::add_product;
 use super::unusable;
 use super::weights::Weights;
 
-/// The members of `config.json`.
+/// The dimensions and parameters of a BERT model, from its `config.json`.
 #[derive(Deserialize)]
 pub struct Config {
     pub vocab_size: usize,

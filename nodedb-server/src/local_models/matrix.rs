@@ -3,7 +3,8 @@
 /// A strided view of a matrix: its elements, its row stride and its column stride.
 pub type Matrix<'a> = (&'a [f32], usize, usize);
 
-/// Adds the product of `a` (m × k) and `b` (k × n) to `c` (m × n), whose rows are `stride` apart. Panics if one is too small.
+/// Adds the product of `a` (m × k) and `b` (k × n) to `c` (m × n). `stride` is the row stride of `c`. Panics if any slice
+/// is too short for its matrix.
 pub fn add_product(
     (m, k, n): (usize, usize, usize),
     a: Matrix<'_>,

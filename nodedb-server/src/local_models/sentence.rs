@@ -126,7 +126,7 @@ impl SentenceModel {
         })
     }
 
-    /// One vector for each text. Tokens beyond the model's length are left out.
+    /// Computes one embedding vector per text. Texts are truncated to the model's maximum number of tokens.
     pub fn embed(&self, texts: &[String]) -> Vec<Vec<f32>> {
         let tokens = |text: &String| match self.sentences.do_lower_case {
             true => self

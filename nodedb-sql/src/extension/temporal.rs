@@ -24,14 +24,14 @@ pub enum Temporal {
     /// `FOR SYSTEM_TIME FROM a TO b`. The range excludes its end.
     FromTo(Expr, Expr),
     All,
-    /// `DELETE HISTORY`, with the moment of `BEFORE SYSTEM_TIME`.
+    /// `DELETE HISTORY`, with the point in time from its optional `BEFORE SYSTEM_TIME` clause.
     History(Option<Expr>),
-    /// `FOR PORTION OF period FROM start TO end`. The name is folded.
+    /// `FOR PORTION OF period FROM start TO end`. The period's name is case-folded.
     Portion(String, Expr, Expr),
 }
 
 impl Temporal {
-    /// The clause of a table, if it has one.
+    /// Returns the temporal clause of a table reference, if it has one.
     pub fn of(factor: &TableFactor) -> Option<Temporal> {
         match factor {
             TableFactor::Table {
@@ -91,8 +91,8 @@ impl Temporal {
     }
 }
 
-/// Parses the clause after `FOR SYSTEM_TIME`. Returns `None` unless the next token is the tag that the token rewrite
-/// inserts there.
+/// Parses the clause after `FOR SYSTEM_TIME`. An earlier pass over the tokens inserts a marker there; returns `None` if
+/// that marker is not next.
 pub(crate) fn system_time(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     if !Tag::Temporal.is_token(parser.ahead(0)) {
         return None;

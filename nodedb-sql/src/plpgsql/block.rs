@@ -95,7 +95,7 @@ impl Reader<'_> {
         Ok(Some(label.into()))
     }
 
-    /// The label that may follow `END` or `END LOOP`.
+    /// Parses the optional label after `END` or `END LOOP`. Fails if it differs from the opening `label`.
     pub fn end_label(&mut self, label: Option<&str>) -> ParseResult<()> {
         if self.sees_any(";") || self.is_at_end() {
             return Ok(());

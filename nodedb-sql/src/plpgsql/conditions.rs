@@ -2,7 +2,7 @@
 
 use nodedb_types::{Failure, Result, SqlState};
 
-/// The SQLSTATEs of a condition; a few names have two. Fails with 42704 for an unknown name.
+/// Returns the SQLSTATEs for a PL/pgSQL error condition name. A few names have two. Fails with 42704 for an unknown name.
 pub fn sqlstates_of(name: &str) -> Result<Vec<&'static str>> {
     let named = CONDITIONS.iter().filter(|(_, known)| *known == name);
     let codes: Vec<_> = named.map(|(code, _)| *code).collect();
@@ -13,7 +13,7 @@ pub fn sqlstates_of(name: &str) -> Result<Vec<&'static str>> {
     Ok(codes)
 }
 
-/// Whether a text is five digits or capital letters.
+/// Whether a text has the form of a SQLSTATE: five characters, each a digit or a capital letter.
 pub fn is_sqlstate(text: &str) -> bool {
     let is_valid = |c: u8| c.is_ascii_digit() || c.is_ascii_uppercase();
     text.len() == 5 && text.bytes().all(is_valid)

@@ -45,7 +45,7 @@ impl Reader<'_> {
         })
     }
 
-    /// The cursor that a `FOR` loop reads, if one comes next.
+    /// Parses the cursor variable of a cursor `FOR` loop, and returns its slot. Returns `None` if no cursor comes next.
     pub fn loop_cursor(&mut self) -> ParseResult<Option<Slot>> {
         let from = self.at;
         let Some(Target { slot, .. }) = self.only_variable("loop (") else {

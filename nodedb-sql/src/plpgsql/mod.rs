@@ -27,7 +27,7 @@ use reader::Reader;
 /// The routine name that error contexts show for a `DO` block.
 pub const ANONYMOUS: &str = "inline_code_block";
 
-/// The variables of a trigger function. They have the first slots, in this order.
+/// The names of a trigger function's special variables. They occupy the first variable slots, in this order.
 #[rustfmt::skip]
 pub const TRIGGER_VARIABLES: [&str; 12] = [
     "new", "old", "tg_name", "tg_when", "tg_level", "tg_op", "tg_relid", "tg_relname", "tg_table_name",
@@ -37,7 +37,7 @@ pub const TRIGGER_VARIABLES: [&str; 12] = [
 /// The name, parameters and result kind of a routine, which the parser needs to parse its body.
 pub struct Signature<'a> {
     pub name: &'a str,
-    /// The names of all parameters, which may be empty. They have the first slots.
+    /// The names of all parameters; an unnamed parameter has an empty name. The parameters occupy the first variable slots.
     pub parameters: Vec<&'a str>,
     pub has_outputs: bool,
     /// Whether the result is polymorphic, so that `$0` is a variable of the result type. `$0` has the slot after the
@@ -86,7 +86,7 @@ pub struct Body {
     /// The value of the `#variable_conflict` option, if the body sets it.
     pub variable_conflict: Option<&'static str>,
     pub print_strict_params: Option<bool>,
-    /// Some `FETCH` or `MOVE` may go backward.
+    /// Whether any `FETCH` or `MOVE` in the body may move a cursor backward.
     pub scrolls: bool,
 }
 
@@ -102,7 +102,7 @@ pub struct Declaration {
 
 /// The type of a variable.
 pub enum Type {
-    /// The type of a parameter or a trigger variable, which depends on the call.
+    /// The type is not declared in the body, but supplied by each call. This applies to parameters and trigger variables.
     Given,
     Known(nodedb_types::DataType),
     Named(ast::DataType),
@@ -113,7 +113,7 @@ pub enum Type {
     /// `table%ROWTYPE`.
     RowOf(ast::ObjectName),
     Record,
-    /// The operand of a `CASE` statement, which has the type of its value.
+    /// The type of the variable that holds a `CASE` statement's operand. It is taken from the operand's value.
     Operand,
 }
 
@@ -151,14 +151,14 @@ pub struct Step {
     pub action: Action,
 }
 
-/// The `what` of the steps that give variables their first values.
+/// The description that error contexts show (`Step::what`) for the steps that initialize variables.
 pub const INITIALIZATION: &str = "statement block local variable initialization";
 
 pub enum Action {
     /// Gives a variable its default, or NULL.
     Initialize(Slot, Option<SqlId>),
     Assign(Target, SqlId),
-    /// Exits the loops and blocks above the given stack height, and jumps to a step.
+    /// Jumps to another step. First unwinds the run-time stack of loops and blocks to the given height.
     Jump {
         height: usize,
         to: usize,
@@ -170,7 +170,7 @@ pub enum Action {
     CaseNotFound,
     /// Starts a loop by pushing its state onto the run-time stack.
     Loop(Box<Iteration>),
-    /// Assigns the next item of the innermost loop, or goes on at `end`.
+    /// Assigns the next item of the innermost loop to `targets`. Jumps to the step `end` if there are no more items.
     Next {
         targets: Vec<Target>,
         end: usize,
@@ -282,9 +282,10 @@ pub struct Handler {
 pub struct Raise {
     /// The level of the message. `None` raises an exception.
     pub level: Option<Level>,
-    /// The condition as it is written, and its SQLSTATE.
+    /// The error condition's name or code as it was written, and its SQLSTATE.
     pub condition: Option<(String, String)>,
-    /// The parts of the message before, between and after its arguments. Empty if there is no message.
+    /// The literal pieces of the message's format string, split at the placeholders for its arguments. Empty if there is no
+    /// message.
     pub format: Vec<String>,
     pub arguments: Vec<SqlId>,
     pub options: Vec<(RaiseOption, SqlId)>,
@@ -323,7 +324,8 @@ pub enum Direction {
 }
 
 impl Body {
-    /// How many rows of a statement its `INTO` clause reads, if it has one.
+    /// Returns the number of rows that a statement's `INTO` clause needs to read: 1, or 2 with `STRICT`. Returns `None` if
+    /// there is no such clause.
     pub fn rows_read(&self, id: SqlId) -> Option<u8> {
         self.steps.iter().find_map(|step| match &step.action {
             Action::Run {
@@ -334,7 +336,7 @@ impl Body {
         })
     }
 
-    /// The names that a statement of SQL can use, the innermost first.
+    /// Returns the variable names that are in scope for an embedded SQL statement, innermost first.
     pub fn names_in(&self, id: SqlId) -> impl Iterator<Item = &Name> {
         self.names_from(self.sql[id].scope)
     }
@@ -366,7 +368,7 @@ pub fn parse(source: &str, signature: &Signature<'_>) -> Result<Body> {
     })
 }
 
-/// The context of a failure that is found before a routine runs.
+/// Returns the error context for a failure during the compilation of a PL/pgSQL routine.
 pub fn compilation_context(name: &str, line: u32) -> String {
     format!("compilation of PL/pgSQL function \"{name}\" near line {line}")
 }

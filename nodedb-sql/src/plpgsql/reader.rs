@@ -29,11 +29,11 @@ pub(super) struct Reader<'a> {
     starts: Vec<usize>,
     pub at: usize,
     pub body: Body,
-    /// The innermost name in scope.
+    /// The index of the most recently declared variable name that is still in scope.
     pub scope: Option<usize>,
     /// The blocks and loops around the next token.
     pub regions: Vec<Region>,
-    /// The height of the stack at run time.
+    /// The height that the interpreter's stack of loops and exception blocks will have at this point of the body.
     pub height: usize,
     /// The number of nested statement lists that are currently open.
     pub nesting: usize,
@@ -181,7 +181,7 @@ impl<'a> Reader<'a> {
         Failure::new(SqlState::SyntaxError, message)
     }
 
-    /// Whether the next token is one of some words or symbols, which are separated by blanks.
+    /// Whether the next token matches any word or symbol in the space-separated list `wanted`.
     pub fn sees_any(&self, wanted: &str) -> bool {
         wanted.split(' ').any(|one| is_token(self.ahead(0), one))
     }
@@ -242,7 +242,7 @@ impl<'a> Reader<'a> {
         source.read(tokens, Vec::new(), rule)
     }
 
-    /// An expression that ends before one of `ends`.
+    /// Parses an SQL expression up to one of the tokens in `ends`, and adds it to the body's embedded SQL.
     pub fn expression(&mut self, ends: &str) -> ParseResult<SqlId> {
         let range = self.until(ends)?;
         self.expression_of(range)
@@ -255,7 +255,8 @@ impl<'a> Reader<'a> {
         self.select(&[], range, &[])
     }
 
-    /// Embeds a `SELECT` built from the tokens `before`, the body's tokens in `range`, and the tokens `after`.
+    /// Adds a `SELECT` to the body's embedded SQL. Its tokens after the keyword are `before`, then the body's tokens in
+    /// `range`, then `after`.
     pub fn select(
         &mut self,
         before: &[Token],
@@ -284,7 +285,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Embeds the SQL statement formed by concatenating two token ranges of the body.
+    /// Joins two token ranges of the body into one statement, and adds it to the body's embedded SQL.
     pub fn statement_of(
         &mut self,
         first: Range<usize>,
@@ -298,7 +299,7 @@ impl<'a> Reader<'a> {
         self.embed(text.trim_end(), tokens)
     }
 
-    /// A statement that ends before one of `ends`.
+    /// Parses an SQL statement up to one of the tokens in `ends`, and adds it to the body's embedded SQL.
     pub fn query(&mut self, ends: &str) -> ParseResult<SqlId> {
         let range = self.until(ends)?;
         self.statement_of(range, 0..0)
@@ -331,19 +332,19 @@ impl<'a> Reader<'a> {
         Ok(self.body.sql.len() - 1)
     }
 
-    /// Appends a step of the present statement, and returns its position.
+    /// Appends an interpreter step for the statement being parsed, and returns the step's position.
     pub fn emit(&mut self, action: Action) -> usize {
         let (line, what) = self.statement;
         self.body.steps.push(Step { line, what, action });
         self.body.steps.len() - 1
     }
 
-    /// Appends a jump whose destination [`Reader::land`] sets.
+    /// Appends a jump step and returns its position. Set its destination later with [`Reader::land`].
     pub fn emit_jump(&mut self, height: usize) -> usize {
         self.emit(Action::Jump { height, to: 0 })
     }
 
-    /// Makes the next step the destination of a jump.
+    /// Sets the destination of the jump at position `jump` to the next step that will be appended.
     pub fn land(&mut self, jump: usize) {
         let here = self.body.steps.len();
         if let Action::Jump { to, .. }
@@ -414,7 +415,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// A variable or a field. Fails with 42601 if there is none of this name.
+    /// Parses a reference to a variable or to one of its fields. Fails with 42601 if there is no such variable.
     pub fn variable(&mut self) -> ParseResult<Target> {
         let parts = self.dotted_name()?;
         match self.find(&parts) {

@@ -80,7 +80,7 @@ fn format_parts(format: &str) -> Vec<String> {
 }
 
 impl Reader<'_> {
-    /// Statements up to a word that ends their list.
+    /// Parses statements until a keyword that ends the list, such as `END` or `ELSE`.
     pub fn statements(&mut self) -> ParseResult<()> {
         self.nesting += 1;
         if self.nesting > STATEMENT_DEPTH_MAX {
@@ -205,7 +205,7 @@ impl Reader<'_> {
         Ok(Action::Run { statement, into })
     }
 
-    /// `text [USING arguments]`, which ends before `end`.
+    /// Parses the `text [USING arguments]` of a dynamic `EXECUTE`, stopping before `end`.
     pub fn dynamic(&mut self, end: &str) -> ParseResult<Rows> {
         let text = self.expression(&[end, "using"].join(" "))?;
         Ok(Rows::Dynamic(text, self.using(end)?.unwrap_or_default()))

@@ -26,8 +26,8 @@ impl Print for Expr {
     }
 }
 
-/// Builds the expression `name.*`. This lets a caller that visits all expressions also find wildcards in calls and select
-/// lists.
+/// Builds the expression `name.*`. The printer passes wildcards in calls and select lists to expression visitors in this
+/// form.
 pub(super) fn starred(name: &ast::ObjectName) -> Expr {
     Expr::QualifiedWildcard(name.clone(), AttachedToken::empty())
 }

@@ -155,7 +155,7 @@ pub(crate) struct Name<'a>(pub &'a str);
 /// Prints a number, or a node that consists only of keywords, with the value's own formatting.
 pub(crate) struct Words<T>(pub T);
 
-/// Items with a blank before each.
+/// Prints a list of items with a space before each.
 pub(crate) struct Spaced<'a, T>(pub &'a [T]);
 
 /// Returns `words` if `is_said` is true, and otherwise an empty string.

@@ -60,7 +60,7 @@ fn needs_condition<'a>(before: impl Fn(usize) -> &'a Token) -> bool {
     !is_any(before(kind.count()), "cross natural")
 }
 
-/// `ASOF [LEFT [OUTER]] JOIN b ON …` gets the `MATCH_CONDITION` that sqlparser requires.
+/// Rewrites `ASOF [LEFT [OUTER]] JOIN b ON …` by inserting the `MATCH_CONDITION` clause that sqlparser requires.
 pub(super) fn asof(tokens: &mut Tokens) {
     let kinds = ["join", "left join", "left outer join"];
     let Some(words) = kinds.iter().position(|kind| tokens.sees(1, kind)) else {

@@ -14,7 +14,8 @@ const STRENGTHS: [(&str, &str, bool); 4] = [
     ("for key share", "FOR SHARE", true),
 ];
 
-/// `OF a, b` becomes `OF a.b`, and the clause moves behind `LIMIT`, `OFFSET` and `FETCH`.
+/// Rewrites a locking clause such as `FOR UPDATE` into a form that sqlparser accepts. `OF a, b` becomes `OF a.b`, and the
+/// clause moves after `LIMIT`, `OFFSET` and `FETCH`.
 pub(super) fn row_lock(tokens: &mut Tokens) {
     let Some((words, known, is_of_key)) =
         STRENGTHS.iter().find(|(words, ..)| tokens.sees(0, words))

@@ -55,7 +55,7 @@ pub(super) fn exclusion(tokens: &mut Tokens) {
     tokens.done.splice(replaced, [name]);
 }
 
-/// Puts quoted offsets of a frame into parentheses. Without them sqlparser takes each for an interval.
+/// Encloses the quoted offsets of a window frame in parentheses. Otherwise sqlparser would parse each one as an interval.
 pub(super) fn quoted_offsets(tokens: &mut Tokens) {
     let enclose = |tokens: &mut Tokens, at: usize| {
         if matches!(tokens.ahead(at), Token::SingleQuotedString(_)) {

@@ -87,7 +87,7 @@ pub enum Operation {
     },
     Rename(Ident),
     SetSchema(Ident),
-    /// `OWNER TO` among other operations.
+    /// `OWNER TO`, when it is one of several operations. On its own, it is parsed as `GrantStatement::Owner` instead.
     Owner(Ident),
     SetLogged(bool),
     ReplicaIdentity(ReplicaIdentity),
@@ -107,7 +107,7 @@ pub enum Operation {
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum TemporalChange {
-    /// `ADD SYSTEM VERSIONING`, with the table of `USING` and the time of `SINCE`.
+    /// `ADD SYSTEM VERSIONING [USING table [SINCE 'time']]`. Holds the table and the time, if they are given.
     AddVersioning(Option<(ObjectName, Option<String>)>),
     DropVersioning,
     AddPeriod(table::Period),
@@ -138,7 +138,8 @@ pub enum ColumnChange {
     DropIdentity {
         if_exists: bool,
     },
-    /// Statistics, storage, compression and options for PostgreSQL's planner. They have no effect and are not kept.
+    /// Sets a column's statistics target, storage, compression or planner options. These are accepted for compatibility
+    /// with PostgreSQL, but have no effect and are not stored.
     Tune,
 }
 
@@ -190,7 +191,7 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     operations(parser, kind, name, if_exists)
 }
 
-/// Reads the rest of the statement after the name of the relation.
+/// Parses the list of operations that follows the relation's name in `ALTER TABLE` or a similar statement.
 pub(super) fn operations(
     parser: &mut Parser,
     kind: RelationKind,

@@ -71,25 +71,25 @@ impl Sql {
         Sql(items)
     }
 
-    /// The name of a column, a role or anything else without a schema. Its case is kept.
+    /// Creates an unqualified name, such as that of a column or a role. Its letter case is preserved.
     pub fn name(name: &str) -> Sql {
         Sql::token(Token::make_word(name, Some('"')))
     }
 
-    /// Creates an unqualified name that is quoted only if necessary. A rename writes names into stored definitions in this
-    /// form.
+    /// Creates an unqualified name that is quoted only if necessary. This form is used when a rename updates stored
+    /// definitions.
     pub fn stored_name(name: &str) -> Sql {
         Sql::token(Token::make_word(name, crate::name::ident(name).quote_style))
     }
 
-    /// Creates a schema-qualified table name. A session refuses to bind it to a view; see [`Parsed::tables`].
+    /// Creates a schema-qualified table name. Binding fails if the name turns out to be a view; see [`Parsed::tables`].
     pub fn relation(name: &RelationName) -> Sql {
         let mut relation = sql!("{}.{}", Sql::name(name.schema()), Sql::name(name));
         relation.0.push(Item::Relation(name.clone()));
         relation
     }
 
-    /// A name as a statement wrote it.
+    /// Creates a possibly qualified name, exactly as it appeared in a parsed statement.
     pub fn written(name: &ast::ObjectName) -> Sql {
         let parts = name.0.iter().filter_map(ast::ObjectNamePart::as_ident);
         Sql::join(
@@ -113,7 +113,7 @@ impl Sql {
         }
     }
 
-    /// `$number`, from 1.
+    /// Creates the parameter `$number`. Parameters are numbered from 1.
     pub fn parameter(number: usize) -> Sql {
         Sql::token(Token::Placeholder(format!("${number}")))
     }
@@ -127,7 +127,7 @@ impl Sql {
         Sql::type_name(of.name())
     }
 
-    /// A type as a client has written it. Fails with 42601 unless the text is one type and nothing else.
+    /// Creates a type name from text that a client supplied. Fails with 42601 unless the text is exactly one type name.
     pub fn written_type(text: &str) -> Result<Sql> {
         parse::part(text, statement::table::data_type)?;
         let tokens = parse::tokens(text)?.into_iter();
@@ -140,7 +140,7 @@ impl Sql {
         Sql(tokens.into_iter().map(|t| Item::Token(t.token)).collect())
     }
 
-    /// An expression. It is one operand, as if it were in parentheses.
+    /// Creates a fragment from an expression tree. It acts as a single operand, as if it were in parentheses.
     pub fn expression(expression: &Expr) -> Sql {
         Sql(vec![Item::Tree(Box::new(Expr::Nested(Box::new(
             expression.clone(),
@@ -154,7 +154,8 @@ impl Sql {
         Ok(stored)
     }
 
-    /// Whether a part is a stored expression, whose names must not be looked up along a session's search path.
+    /// Whether this SQL contains an expression stored in the catalog. Names in such an expression must not be resolved
+    /// along the session's search path.
     pub fn has_stored(&self) -> bool {
         self.0.iter().any(|item| matches!(item, Item::Stored))
     }
@@ -201,7 +202,7 @@ impl Sql {
         })
     }
 
-    /// The tree of a query or a write.
+    /// Parses this SQL as a query or a write, and returns its syntax tree.
     pub fn tree(&self) -> Result<ast::Statement> {
         match self.read(statement::statement)? {
             (_, Statement::Sql(tree)) => Ok(*tree),
@@ -209,7 +210,7 @@ impl Sql {
         }
     }
 
-    /// The tree of an expression.
+    /// Parses this SQL as an expression, and returns its syntax tree.
     pub fn expr(&self) -> Result<Expr> {
         self.read(|parser| parser.expr())
     }

@@ -39,7 +39,7 @@ pub enum Subject {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Comment {
     pub subject: Subject,
-    /// `None` removes the comment.
+    /// The comment's text. `None` removes the comment.
     pub text: Option<String>,
 }
 

@@ -40,7 +40,7 @@ pub enum Target {
 pub enum Action {
     Pause,
     Resume,
-    /// Skips all events that are committed by now.
+    /// `RESTART`: the consumer skips all events that have been committed so far.
     Restart,
     Retry,
     Discard,

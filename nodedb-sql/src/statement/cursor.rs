@@ -30,7 +30,7 @@ pub enum CursorStatement {
     Fetch {
         name: Ident,
         direction: Direction,
-        /// `MOVE`: no rows are given.
+        /// Whether the statement is `MOVE`, which repositions the cursor without returning rows.
         moves: bool,
     },
     /// `CLOSE name`, or `CLOSE ALL` if `name` is `None`.

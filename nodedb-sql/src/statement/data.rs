@@ -22,7 +22,8 @@ use crate::object::object;
 use crate::query::{of_body, parenthesized};
 use crate::temporal::{self, Temporal};
 
-/// A statement that begins like a query or a write.
+/// Parses a statement that starts like a query or a write. This includes stream reads, `SELECT … INTO` and `SELECT
+/// set_config(…)`.
 pub(super) fn any(parser: &mut Parser) -> ParseResult<Statement> {
     if stream::is_read(parser) {
         return stream::read(parser);

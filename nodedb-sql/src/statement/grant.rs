@@ -82,14 +82,14 @@ pub enum Objects {
     /// All tables or sequences in these schemas.
     AllIn(ObjectKind, Vec<Ident>),
     Routines(Vec<Signature>),
-    /// All routines in these schemas, or those of one kind.
+    /// All routines in these schemas. If a kind is given, only the functions or only the procedures.
     RoutinesIn(Option<RoutineKind>, Vec<Ident>),
 }
 
 /// The object of `ALTER … OWNER TO`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Owned {
-    /// A relation, with the command tag of the statement.
+    /// A relation's name, and the command tag to report for the `ALTER` statement.
     Relation(ObjectName, &'static str),
     Schema(Ident),
     Database(Ident),

@@ -32,21 +32,22 @@ const TOKEN_CHARS_SHOWN: usize = 100;
 /// One parsed statement, with its text and its position in the input.
 #[derive(Debug, Clone)]
 pub struct Parsed {
-    /// The statement's own slice of the text.
+    /// The part of the input text that contains this statement.
     pub text: Arc<str>,
     /// The number of characters in the whole input before [`Parsed::text`].
     pub offset: u32,
     pub statement: Statement,
     /// The statement's entry in the table of supported statements.
     pub syntax: &'static Syntax,
-    /// The memory charge for the syntax trees of a long input. All statements of that input share it.
+    /// The memory accounted for the syntax trees, if the input was long. All statements of that input share it.
     pub memory: Option<Arc<TreeMemory>>,
     /// The tables that a server-built statement names. If a view has since taken one of these names, it must not be read in
     /// place of the table (S3).
     pub tables: Vec<nodedb_types::RelationName>,
 }
 
-/// The memory used by syntax trees, with a guard that releases the charge when it is dropped.
+/// The size in bytes of an input's syntax trees, with a guard that keeps this memory accounted for. Dropping the guard
+/// releases the charge.
 #[derive(Debug)]
 pub struct TreeMemory {
     pub bytes: usize,
@@ -66,7 +67,7 @@ impl Parsed {
         }
     }
 
-    /// Whether it changes anything durable.
+    /// Whether the statement makes any durable change.
     pub fn writes(&self) -> bool {
         let writes = |statement: &ast::Statement| match statement {
             ast::Statement::Query(query) => query::writes(query),
@@ -314,8 +315,8 @@ fn check_numbers(text: &str, tokens: &[TokenWithSpan]) -> Result<()> {
     ))
 }
 
-/// Redacts a statement's text so that others may see it. Removes the text after `password` in a statement that may concern
-/// a role, a webhook's URL and secret, a model's options, and a subscription's connection string.
+/// Redacts a statement's text so that others may see it, by cutting it off before the first possible secret. Secrets
+/// include a role's password, a webhook's URL and secret, a model's options, and a subscription's connection string.
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let find = |from: usize, word: &str| {
         let mut places = text.as_bytes()[from..].windows(word.len());
@@ -396,8 +397,8 @@ pub fn behind<'a>(text: &'a str, word: &str) -> Result<&'a str> {
     Err(Failure::new(SqlState::SyntaxError, message))
 }
 
-/// Finds the string literals in a text that have a one-word type, and returns pairs of the lower-case type name and the
-/// string. It recognizes `'a'::t`, `CAST('a' AS t)` and `t 'a'`. Any word before a string is taken for a type.
+/// Finds the typed string literals in SQL text: `'a'::t`, `CAST('a' AS t)` and `t 'a'`. Returns pairs of the lower-case
+/// type name and the string. Only one-word type names are recognized, and any word before a string is assumed to be one.
 pub fn typed_literals(text: &str) -> Vec<(String, String)> {
     let tokens = budget::scope(|| Ok(tokenize(text).unwrap_or_default())).unwrap_or_default();
     let tokens = Vec::from_iter(tokens.iter().map(|token| &token.token));
@@ -427,7 +428,7 @@ pub fn typed_literals(text: &str) -> Vec<(String, String)> {
     all
 }
 
-/// An expression that stands alone, such as a stored default.
+/// Parses a text that consists of one expression, such as a stored default.
 pub fn expression(text: &str) -> Result<ast::Expr> {
     part(text, |parser| parser.expr())
 }
@@ -437,7 +438,7 @@ pub fn names(text: &str) -> Result<Vec<ast::Ident>> {
     part(text, |parser| parser.list(Grammar::name))
 }
 
-/// A query that stands alone, such as that of a view.
+/// Parses a text that consists of one query, such as a view's definition.
 pub fn query(text: &str) -> Result<ast::Query> {
     part(text, |parser| Ok(*parser.parse_query()?))
 }

@@ -65,7 +65,7 @@ impl Options {
     }
 }
 
-/// A text that is never shown.
+/// A secret string, such as a password, that is never displayed.
 #[derive(Clone, PartialEq)]
 pub struct Secret(pub String);
 

@@ -140,13 +140,14 @@ pub enum RoutineOption {
     Flag(Flag),
     Cost(String),
     Rows(String),
-    /// A setting and its value. `None` removes it.
+    /// A configuration parameter that is set while the routine runs, and its value. `None` removes the setting from the
+    /// routine.
     Set(String, Option<String>),
     SetFromCurrent(String),
     ResetAll,
 }
 
-/// An option that consists of keywords.
+/// A routine option that consists only of keywords, such as `IMMUTABLE` or `SECURITY DEFINER`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flag {
     Immutable,
@@ -429,7 +430,7 @@ fn body(parser: &mut Parser) -> ParseResult<Option<Body>> {
     }
 }
 
-/// The query that `RETURN value` stands for.
+/// Builds the `SELECT` that is equivalent to `RETURN value` in a routine's body.
 pub fn select(mut value: &Expr) -> nodedb_types::Result<ast::Statement> {
     // It gets parentheses, which must not pile up when a dump is loaded.
     while let Expr::Nested(inner) = value {

@@ -50,7 +50,7 @@ pub enum SequenceOption {
     Cycle(bool),
     /// `OWNED BY column`, or `OWNED BY NONE` if `None`.
     OwnedBy(Option<ObjectName>),
-    /// `SEQUENCE NAME`, of an identity column.
+    /// The `SEQUENCE NAME` option, which names the sequence of an identity column.
     Name(ObjectName),
 }
 
@@ -220,8 +220,9 @@ impl Options {
         Ok(())
     }
 
-    /// Applies the options to a sequence, and returns the restart value if the sequence restarts. `position` is its current
-    /// position, or `None` for a new sequence. `column` is the type of its identity column, if it has one.
+    /// Applies the options to a sequence, and returns the restart value if the sequence restarts. `position` is the
+    /// sequence's current position, or `None` if it is new. `column` is the type of the identity column that owns the
+    /// sequence, if any.
     pub fn define(
         &self,
         sequence: &mut Sequence,

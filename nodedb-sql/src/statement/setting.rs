@@ -20,8 +20,8 @@ pub struct SetConfig {
     pub names: Vec<String>,
     /// The number of `current_setting` calls.
     pub reads: usize,
-    /// A query that evaluates the `current_setting` calls, and then the three arguments of each `set_config` call as
-    /// `text`, `text` and `boolean`.
+    /// A query that computes all needed values. It returns the results of the `current_setting` calls, followed by the
+    /// three arguments (`text`, `text`, `boolean`) of each `set_config` call.
     pub arguments: ast::Statement,
 }
 

@@ -30,7 +30,8 @@ pub(super) fn is_name(token: &Token) -> bool {
     matches!(token, Token::Word(_)) && !is_any(token, CLAUSES)
 }
 
-/// The position of the word after the `FROM` of the `SELECT` that comes next.
+/// Looks ahead in the upcoming `SELECT`, and returns the offset of the token after its `FROM`. Returns `None` if there is
+/// no such `SELECT` or `FROM`.
 pub(super) fn after_from(parser: &Parser) -> Option<usize> {
     if !parser.sees("select") {
         return None;
@@ -51,7 +52,7 @@ pub(super) fn after_from(parser: &Parser) -> Option<usize> {
     None
 }
 
-/// A query. It may begin with one of the forms of this module.
+/// Parses a query, whose first relation may be written as `FROM STREAM name` or `FROM TOPIC name`.
 pub(super) fn query(parser: &mut Parser) -> ParseResult<Box<ast::Query>> {
     let is_ours = after_from(parser).is_some_and(|at| {
         let next = parser.ahead(at + 2);

@@ -11,7 +11,7 @@ use super::{Statement, source};
 use crate::grammar::{Grammar, ParseResult, is};
 use crate::print::{Print, Printer, clause, items, when};
 
-/// A read of a change stream as it is written.
+/// A parsed `SELECT columns FROM STREAM name [SINCE ts] [LIMIT n]`, which reads a change stream.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StreamRead {
     /// The selected columns, in the order requested. `None` means all columns.
@@ -21,7 +21,8 @@ pub struct StreamRead {
     pub limit: Option<ast::Expr>,
 }
 
-/// Whether the whole statement is a plain read: `*` or names, and constants or parameters after `SINCE` and `LIMIT`.
+/// Whether the statement is a plain `SELECT … FROM STREAM`. It may select only `*` or column names, and `SINCE` and `LIMIT`
+/// may have only constants or parameters.
 pub(super) fn is_read(parser: &Parser) -> bool {
     let Some(from) = source::after_from(parser) else {
         return false;
@@ -61,7 +62,7 @@ pub(super) fn read(parser: &mut Parser) -> ParseResult<Statement> {
     })))
 }
 
-/// `table [(columns)] [WHERE condition]`.
+/// A table in the definition of a change stream: `table [(columns)] [WHERE condition]`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StreamTable {
     pub name: ast::ObjectName,

@@ -14,7 +14,7 @@ use Class::{Data, Inspection, Prepared, Schema, Session, Superuser, Transaction}
 /// The category of a statement, which sessions and listeners need to know before it runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
-    /// The statement reads or writes rows. Its syntax tree tells which.
+    /// The statement reads or writes rows. Whether it writes can be seen only from its syntax tree.
     Data,
     /// Changes the catalog, so a read-only transaction refuses it.
     Schema,
@@ -30,10 +30,11 @@ pub enum Class {
     Superuser,
 }
 
-/// A kind of statement.
+/// An entry in the table of supported statements: the leading keywords, parser and command tag of one kind of statement.
 #[derive(Debug)]
 pub struct Syntax {
-    /// The statement's leading keywords. Words from [`MODIFIERS`] may also follow `create`.
+    /// The statement's leading keywords. When they are matched, [`MODIFIERS`] such as `or replace` are skipped after
+    /// `create`.
     pub words: &'static str,
     parse: fn(&mut Parser) -> ParseResult<Statement>,
     /// The command tag, without a count of rows.
@@ -233,7 +234,8 @@ pub const UNSUPPORTED: &[&str] = &[
     "import foreign schema", "load", "security label",
 ];
 
-/// The kinds of objects for which `CREATE`, `ALTER` and `DROP` get 0A000, unless [`STATEMENTS`] has a row.
+/// The kinds of objects for which `CREATE`, `ALTER` and `DROP` fail with 0A000. An entry in [`STATEMENTS`] takes precedence
+/// over this list.
 #[rustfmt::skip]
 pub const UNSUPPORTED_OBJECTS: &[&str] = &[
     "access method", "aggregate", "cast", "collation", "conversion",

@@ -19,7 +19,7 @@ use crate::print::{Literal, Name, Print, Printer, Spaced, clause, items, when};
 #[derive(Debug, Clone, PartialEq)]
 pub struct CreateTable {
     pub name: ObjectName,
-    /// The statement says `COLLECTION`.
+    /// Whether the statement is written as `CREATE COLLECTION` rather than `CREATE TABLE`.
     pub is_collection: bool,
     pub is_temporary: bool,
     pub is_unlogged: bool,
@@ -29,11 +29,11 @@ pub struct CreateTable {
     pub constraints: Vec<Constraint>,
     pub options: Options,
     pub at_commit: Option<AtCommit>,
-    /// `AS query`. There are no columns then.
+    /// The query of `CREATE TABLE … AS`. If it is set, the statement has no column definitions.
     pub query: Option<Box<ast::Query>>,
     /// The explicit names for the leading columns of the query in `CREATE TABLE … AS`.
     pub names: Vec<Ident>,
-    /// False after `WITH NO DATA`.
+    /// Whether `CREATE TABLE … AS` fills the table. It is false for `WITH NO DATA`.
     pub with_data: bool,
     pub partition_by: Option<PartitionBy>,
     pub partition_of: Option<PartitionOf>,
@@ -105,14 +105,15 @@ pub struct Constraint {
     pub attributes: Attributes,
 }
 
-/// The optional clauses of a constraint. Each kind has only some of them.
+/// The optional clauses of a constraint, such as `NOT VALID` and `DEFERRABLE`. Not every clause applies to every kind of
+/// constraint.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Attributes {
     pub is_not_valid: bool,
     pub timing: ReferenceTiming,
     /// `NULLS NOT DISTINCT`.
     pub nulls_are_equal: bool,
-    /// The last column of a key is a period or a range, and has `WITHOUT OVERLAPS`.
+    /// Whether the key's last column, a period or a range, is marked `WITHOUT OVERLAPS`.
     pub is_without_overlaps: bool,
     pub included: Vec<Ident>,
     /// The storage parameters of the constraint's index.
@@ -158,7 +159,7 @@ pub struct ForeignKey {
     pub on_delete: ReferenceAction,
     pub on_update: ReferenceAction,
     pub is_match_full: bool,
-    /// The list after `ON DELETE SET NULL` or `SET DEFAULT`.
+    /// The columns listed after `ON DELETE SET NULL` or `ON DELETE SET DEFAULT`.
     pub set_columns: Vec<Ident>,
 }
 
@@ -215,7 +216,7 @@ impl ColumnDefinition {
     }
 }
 
-/// Reads the words between `CREATE [OR REPLACE]` and the kind of relation.
+/// Parses persistence keywords such as `TEMPORARY` or `UNLOGGED`, which follow `CREATE [OR REPLACE]`.
 pub(super) fn persistence(parser: &mut Parser) -> ParseResult<Persistence> {
     if parser.eat("unlogged") {
         return Ok(Persistence::Unlogged);
@@ -229,12 +230,12 @@ pub(super) fn persistence(parser: &mut Parser) -> ParseResult<Persistence> {
     }
 }
 
-/// The name after `TABLESPACE`. There is only the default.
+/// Parses the name after `TABLESPACE`. Fails unless it is `pg_default`, the only tablespace.
 pub(super) fn tablespace(parser: &mut Parser) -> ParseResult<()> {
     only_name(parser, "pg_default", "tablespace")
 }
 
-/// The name of a table access method. There is only the default.
+/// Parses the name of a table access method. Fails unless it is `heap`, the only one.
 pub(super) fn access_method(parser: &mut Parser) -> ParseResult<()> {
     only_name(parser, "heap", "access method")
 }
@@ -396,7 +397,7 @@ pub(super) fn options(parser: &mut Parser) -> ParseResult<Options> {
     })
 }
 
-/// The name of an option or a setting, folded, with the periods between its parts.
+/// Parses the possibly dotted name of an option or a setting, and returns it case-folded.
 pub(super) fn option_name(parser: &mut Parser) -> ParseResult<String> {
     let mut name = fold(&parser.name()?)?;
     while parser.eat(".") {

@@ -23,7 +23,7 @@ pub struct CreateTopic {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Publish {
     pub topic: ObjectName,
-    /// A query that returns the messages to publish: either values, or keys and values.
+    /// A query that returns one row per message to publish. A row is either a value, or a key and a value.
     pub messages: ast::Statement,
 }
 
@@ -88,7 +88,7 @@ pub(super) fn publish(parser: &mut Parser) -> ParseResult<Statement> {
     Ok(Statement::Publish(Box::new(Publish { topic, messages })))
 }
 
-/// `SHOW TOPICS`, `SHOW SCHEDULES` and `SHOW CONSUMER GROUPS` are queries of the catalog.
+/// Parses `SHOW TOPICS`, `SHOW SCHEDULES` or `SHOW CONSUMER GROUPS` into the equivalent catalog query.
 pub(super) fn show(parser: &mut Parser) -> ParseResult<Statement> {
     let query = if parser.eat("show topics") {
         sql!(

@@ -35,7 +35,7 @@ impl Isolation {
         }
     }
 
-    /// The level whose rules apply.
+    /// Returns the isolation level that is actually enforced: `READ UNCOMMITTED` becomes `READ COMMITTED`.
     pub fn effective(self) -> Isolation {
         match self {
             Isolation::ReadUncommitted => Isolation::ReadCommitted,

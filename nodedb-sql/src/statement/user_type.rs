@@ -12,7 +12,7 @@ use crate::print::{Literal, Print, Printer, Spaced, clause, when};
 #[derive(Debug, Clone, PartialEq)]
 pub struct TypeStatement {
     pub name: ObjectName,
-    /// The statement says `DOMAIN`.
+    /// Whether the statement uses the keyword `DOMAIN` rather than `TYPE`.
     pub is_domain: bool,
     pub action: Action,
 }
@@ -55,8 +55,8 @@ pub enum LabelChange {
     Add {
         label: String,
         if_not_exists: bool,
-        /// The position of the new enum label: `true` for `AFTER` or `false` for `BEFORE`, and the existing label that it
-        /// refers to.
+        /// Where to insert the new enum label. Holds `true` for `AFTER` or `false` for `BEFORE`, and the name of the
+        /// neighbouring label.
         beside: Option<(bool, String)>,
     },
     Rename(String, String),

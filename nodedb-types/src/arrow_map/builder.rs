@@ -72,7 +72,7 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// [`BatchBuilder::push`] of an owned value.
+    /// Like [`BatchBuilder::push`], but takes a [`Value`].
     pub fn push_value(&mut self, column: usize, value: &Value) -> Result<()> {
         self.push(column, ValueRef::from(value))
     }
@@ -88,7 +88,7 @@ impl BatchBuilder {
         self.rows
     }
 
-    /// About how many bytes the cells take in the batch.
+    /// The approximate size in bytes of the values added to the batch.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.bytes

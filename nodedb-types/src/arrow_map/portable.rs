@@ -10,7 +10,7 @@ use crate::failure::Result;
 use crate::value::{DataType, Element, Value};
 use crate::{json, text};
 
-/// The type that a column has outside of the server.
+/// Returns the type in which a column is sent to other processes, which lack the definitions of enums and row types.
 pub fn portable_type(data_type: DataType) -> DataType {
     match data_type {
         DataType::Record(_) => JSON,

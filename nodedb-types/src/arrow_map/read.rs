@@ -72,7 +72,7 @@ pub fn value_at(array: &dyn Array, row: usize, data_type: &DataType) -> Result<V
     })
 }
 
-/// The text of a cell of any of Arrow's string arrays; not for NULL.
+/// Reads a cell of any Arrow string array as text. The cell must not be NULL.
 pub fn text(array: &dyn Array, row: usize) -> Result<&str> {
     Ok(match array.data_type() {
         Arrow::Utf8 => array.as_string::<i32>().value(row),
@@ -88,7 +88,7 @@ pub fn text(array: &dyn Array, row: usize) -> Result<&str> {
     })
 }
 
-/// The bytes of a cell of any of Arrow's binary arrays; not for NULL.
+/// Reads a cell of any Arrow binary array as bytes. The cell must not be NULL.
 pub fn bytes(array: &dyn Array, row: usize) -> Result<&[u8]> {
     Ok(match array.data_type() {
         Arrow::Binary => array.as_binary::<i32>().value(row),

@@ -124,7 +124,8 @@ pub struct TimeOfDay {
     pub midnight: Option<i64>,
 }
 
-/// Reads a time of day. A zone whose offset varies needs a date. `kind`: the type's name in errors.
+/// Parses a time of day. If the text names a zone whose offset varies, it must also contain a date. `kind` is the type name
+/// for error messages.
 pub fn parse_time(kind: &'static str, text: &str) -> Result<TimeOfDay> {
     parse_time_as(kind, text, DateOrder::default())
 }

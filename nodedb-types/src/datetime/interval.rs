@@ -15,7 +15,7 @@ use crate::sqlstate::SqlState;
 
 const MONTH_DAYS: i64 = 30;
 
-/// A span of time. Compared by its length with 30-day months.
+/// An SQL `interval`: a span of time. Comparisons count a month as 30 days.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Interval {
     pub months: i32,
@@ -24,14 +24,15 @@ pub struct Interval {
 }
 
 impl Interval {
-    /// Length in microseconds with 30-day months and 24-hour days; what comparisons use.
+    /// Returns the interval's length in microseconds, counting a month as 30 days and a day as 24 hours. Comparisons use
+    /// this length.
     pub fn span(self) -> i128 {
         let days = i128::from(self.months) * i128::from(MONTH_DAYS) + i128::from(self.days);
         days * i128::from(DAY_US) + i128::from(self.micros)
     }
 
-    /// Builds an interval from a length in microseconds, using the largest units first. It is the inverse of
-    /// [`Interval::span`], up to equality. `None` if the length is out of range.
+    /// Builds an interval from a length in microseconds, using the largest units first. [`Interval::span`] of the result
+    /// gives the same length. `None` if the length is out of range.
     pub fn of_span(span: i128) -> Option<Interval> {
         let part = |rest: i128, unit: i128| {
             (rest / unit).clamp(i128::from(i32::MIN), i128::from(i32::MAX)) as i32
@@ -222,13 +223,13 @@ impl Sum {
     }
 }
 
-/// Reads `1 year 2 mons 3 days 04:05:06`, `1-2 3 4:05:06`, `P1Y2M3DT4H5M6S` and `… ago`.
-/// 22007 for other text, 22008 for what an interval cannot hold.
+/// Parses an interval such as `1 year 2 mons 3 days 04:05:06`, `1-2 3 4:05:06`, `P1Y2M3DT4H5M6S` or `… ago`. Fails with
+/// 22007 for malformed text, and with 22008 for a value out of range.
 pub fn parse_interval(text: &str) -> Result<Interval> {
     parse_interval_as(text, IntervalStyle::default())
 }
 
-/// [`parse_interval`] in a session with this `IntervalStyle`.
+/// Like [`parse_interval`], but follows the given `IntervalStyle` setting.
 pub fn parse_interval_as(text: &str, style: IntervalStyle) -> Result<Interval> {
     let trimmed = text.trim_matches(|c: char| c.is_ascii_whitespace());
     let sum = match trimmed.strip_prefix(['P', 'p']) {

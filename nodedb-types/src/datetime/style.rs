@@ -46,8 +46,8 @@ pub struct DateStyle {
 }
 
 impl DateStyle {
-    /// Returns this style changed by a list of keywords such as `SQL, DMY`. A part that the list omits is kept, or is taken
-    /// from `initial` if the list contains `default`. `None` for unknown or conflicting words.
+    /// Applies a `DateStyle` value such as `SQL, DMY` to this style. If `words` omits the format or the order, the current
+    /// one is kept, or is taken from `initial` if `words` contains `default`. `None` for unknown or conflicting words.
     pub fn changed(self, words: &str, initial: DateStyle) -> Option<DateStyle> {
         let (mut base, mut format, mut order) = (self, None, None);
         for word in words.split(',').filter(|_| !words.trim().is_empty()) {
@@ -98,7 +98,8 @@ impl DateStyle {
         out.push_str(date.era);
     }
 
-    /// Appends a timestamp, given in microseconds since 1970: a `timestamptz` in `zone`, or else a `timestamp`.
+    /// Appends a timestamp, given in microseconds since 1970. With a `zone` it is written as a `timestamptz` in that zone,
+    /// and without one as a `timestamp`.
     pub fn write_timestamp(self, micros: i64, zone: Option<&TimeZone>, out: &mut String) {
         if self.format == DateFormat::Iso || !is_finite(micros) {
             return match zone {
@@ -182,14 +183,15 @@ pub enum IntervalStyle {
     Postgres,
     /// `@ 1 year 2 mons 3 days 4 hours 5 mins 6 secs`
     Verbose,
-    /// `+1-2 +3 +4:05:06`. In input, a sole leading minus applies to all fields.
+    /// The SQL standard style, such as `+1-2 +3 +4:05:06`. In input, a leading minus applies to all fields if there is no
+    /// other sign.
     SqlStandard,
     /// `P1Y2M3DT4H5M6S`
     Iso8601,
 }
 
 impl IntervalStyle {
-    /// The style of this name, in any case.
+    /// Looks up an interval style by its name, ignoring case.
     pub fn named(name: &str) -> Option<IntervalStyle> {
         use IntervalStyle::{Iso8601, Postgres, SqlStandard, Verbose};
         let mut all = [Postgres, Verbose, SqlStandard, Iso8601].into_iter();

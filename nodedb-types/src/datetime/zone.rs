@@ -33,14 +33,14 @@ pub enum TimeZone {
         /// The zone's name in POSIX form, in which the sign of the offset is inverted: `<+02>-02`.
         name: Arc<str>,
     },
-    /// A POSIX form with daylight saving.
+    /// A time zone in POSIX notation that has daylight saving time.
     Seasonal(Arc<Seasons>),
-    /// The abbreviation `MSK`, which had a different offset for some years.
+    /// The zone for the abbreviation `MSK` (Moscow time). Its offset is UTC+3, except for some years in which it was UTC+4.
     MoscowStandard,
 }
 
-/// A POSIX time zone with daylight saving, such as `CET-1CEST,M3.5.0,M10.5.0/3`. In each pair of values, standard time
-/// comes first.
+/// A POSIX time zone with daylight saving, such as `CET-1CEST,M3.5.0,M10.5.0/3`. Fields that hold two values list standard
+/// time first and daylight time second.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct Seasons {
     name: String,
@@ -86,7 +86,8 @@ impl TimeZone {
         NAMES.iter().copied().map(TimeZone::Named)
     }
 
-    /// Whether a zone of the IANA database has daylight saving time at a moment before the year 2100.
+    /// Whether daylight saving time is in effect at the given moment. It works only for IANA zones and for moments before
+    /// the year 2100.
     pub fn is_daylight(&self, unix_seconds: i64) -> bool {
         let (TimeZone::Named(zone), Some(moment)) =
             (self, DateTime::from_timestamp(unix_seconds, 0))
@@ -209,7 +210,7 @@ impl TimeZone {
         }
     }
 
-    /// Returns the zone's offset in seconds east of UTC, or `None` if it has ever changed.
+    /// Returns the zone's offset in seconds east of UTC, or `None` if the offset has ever changed.
     pub fn fixed_offset(&self) -> Option<i32> {
         // A zone of a place began with local mean time. The others change twice a year or never.
         let [first, winter, summer] = [i64::MIN, KNOWN_UNTIL - 1, KNOWN_UNTIL - DAY_SECONDS * 183]

@@ -27,8 +27,10 @@ const DEGREES_MARGIN: f64 = 1e-9;
 pub(super) struct Bands(Box<Table>);
 
 impl Bands {
-    /// Builds the bands for a circle around `centre` that extends `reach` north and south, both in degrees. Points within
-    /// the angle `inner` are inside, and points beyond `outer` are outside (radians). `None` near the poles.
+    /// Divides a circle into bands of latitude. `None` if the circle is near a pole.
+    ///
+    /// `centre` and `reach`, the circle's extent to the north and south, are in degrees. `inner` and `outer` are angles
+    /// from the centre in radians: points within `inner` are inside, and points beyond `outer` are outside.
     pub(super) fn new(centre: (f64, f64), reach: f64, inner: f64, outer: f64) -> Option<Bands> {
         let (longitude, latitude) = centre;
         let (south, north) = (latitude - reach, latitude + reach);
@@ -76,7 +78,7 @@ impl Bands {
         }
     }
 
-    /// Whether a point is surely inside, and whether it is surely outside.
+    /// Returns whether a point at any latitude is certainly inside the circle, and whether it is certainly outside.
     #[inline]
     pub(super) fn decide_any(&self, lon: f64, lat: f64) -> (bool, bool) {
         self.0.decide(lon, lat)

@@ -74,8 +74,8 @@ pub fn single_precision([x0, y0, x1, y1]: Bounds) -> Bounds {
     [down(x0), down(y0), -down(-x1), -down(-y1)]
 }
 
-/// Expands a box for a search. The result intersects every box that would intersect `bounds` after both are rounded by
-/// [`single_precision`].
+/// Expands a search box to allow for rounding. If another box intersects `bounds` after both are rounded by
+/// [`single_precision`], then its unrounded form intersects the result.
 pub fn for_single_precision(bounds: Bounds) -> Bounds {
     let [x0, y0, x1, y1] = single_precision(bounds);
     let down = |c: f64| f64::from((c as f32).next_down());

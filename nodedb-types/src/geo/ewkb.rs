@@ -296,7 +296,7 @@ fn kind(code: u32) -> Result<Kind> {
     }
 }
 
-/// The coordinates of a stored point; None for an empty point and every other kind.
+/// Returns the coordinates of a point in stored EWKB. `None` for an empty point and for other kinds of geometry.
 pub fn point_of(ewkb: &[u8]) -> Option<(f64, f64)> {
     let (code, body) = stored_header(ewkb)?;
     if code != Kind::Point.code() {
@@ -318,7 +318,7 @@ pub fn kind_of(ewkb: &[u8]) -> Option<(Kind, i32)> {
     Some((kind, i32::try_from(srid).ok()?))
 }
 
-/// The bounding box `[min x, min y, max x, max y]` of stored bytes; None where it is empty.
+/// Returns the bounding box `[min x, min y, max x, max y]` of a geometry in stored EWKB. `None` if the geometry is empty.
 pub fn bbox(ewkb: &[u8]) -> Option<[f64; 4]> {
     let mut bounds = [
         f64::INFINITY,

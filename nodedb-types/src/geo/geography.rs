@@ -23,9 +23,9 @@ use crate::simd::bands::Points;
 
 static WGS84: LazyLock<Geodesic> = LazyLock::new(Geodesic::wgs84);
 
-/// b²/a of WGS 84, metres: the smallest radius of curvature, rounded down.
+/// The smallest radius of curvature of the WGS 84 ellipsoid (b²/a) in metres, rounded down.
 pub(super) const RADIUS_MIN: f64 = 6_335_439.32;
-/// a²/b of WGS 84, metres: the largest radius of curvature, rounded up.
+/// The largest radius of curvature of the WGS 84 ellipsoid (a²/b) in metres, rounded up.
 pub(super) const RADIUS_MAX: f64 = 6_399_593.63;
 /// More than what rounding does to an angle or a chord of the unit sphere.
 const ROUNDING: f64 = 4e-15;
@@ -34,7 +34,7 @@ const BOX_MARGIN: f64 = 1e-9;
 /// The distance in metres below which two points count as intersecting, as in PostGIS.
 pub(super) const INTERSECTS_METRES: f64 = 1e-5;
 
-/// Metres between two points in degrees, exact to the rounding of 1e-8 m.
+/// Returns the distance in metres between two points that are given in degrees. The result is rounded to 1e-8 m.
 pub fn distance_m(a: (f64, f64), b: (f64, f64)) -> f64 {
     let metres: f64 = WGS84.inverse(a.1, a.0, b.1, b.0);
     (metres * 1e8).round() / 1e8
@@ -48,7 +48,8 @@ pub fn distance(a: &Geometry, b: &Geometry) -> Result<Option<f64>> {
     })
 }
 
-/// `ST_DWithin` of geographies; false where one of them is empty. 22023 for a negative radius.
+/// Whether two geographies are within `radius_m` metres of each other (`ST_DWithin`). False if either is empty. Fails with
+/// 22023 for a negative radius.
 pub fn dwithin(a: &Geometry, b: &Geometry, radius_m: f64) -> Result<bool> {
     match points(a, b) {
         Some((a, b)) => Ok(Circle::new(a.0, a.1, radius_m)?.contains(b.0, b.1)),
@@ -128,7 +129,7 @@ impl Circle {
         }
     }
 
-    /// Returns the bands that [`Circle::prepare`] computed, for testing many points. `None` if there are none.
+    /// Returns the latitude bands that [`Circle::prepare`] computed for fast point tests. `None` if it has computed none.
     pub fn prepared(&self) -> Option<Prepared<'_>> {
         self.bands.as_ref().map(|bands| Prepared { bands })
     }
@@ -137,7 +138,7 @@ impl Circle {
         self.radius_m
     }
 
-    /// True exactly where [`distance_m`] from the centre is at most the radius.
+    /// Whether a point is in the circle, that is, whether its [`distance_m`] from the centre is at most the radius.
     pub fn contains(&self, lon: f64, lat: f64) -> bool {
         self.decide(lon, lat)
             .unwrap_or_else(|| distance_m(self.centre, (lon, lat)) <= self.radius_m)
@@ -166,8 +167,8 @@ impl Circle {
         }
     }
 
-    /// One or two boxes `[west, south, east, north]` in degrees that together hold every point of
-    /// the circle; two where it crosses the antimeridian.
+    /// Returns bounding boxes `[west, south, east, north]` in degrees that cover the circle. There are two if the circle
+    /// crosses the antimeridian, and otherwise one.
     pub fn boxes(&self) -> Vec<[f64; 4]> {
         let (lon, lat) = self.centre;
         let angle = angle_max(self.radius_m);

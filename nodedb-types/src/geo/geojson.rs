@@ -21,7 +21,7 @@ use crate::sqlstate::SqlState;
 /// The default number of decimals in `ST_AsGeoJSON`: a tenth of a millimetre on the ground.
 pub const DECIMALS: usize = 9;
 
-/// Reads a geometry; 22023 where the text is no GeoJSON geometry, 0A000 for a third coordinate.
+/// Parses a GeoJSON geometry. Fails with 22023 if the text is not one, and with 0A000 if a point has a third coordinate.
 pub fn parse(text: &str) -> Result<Geometry> {
     // Two bytes of text can be an element of an array.
     budget::reserve(text.len().saturating_mul(size_of::<Json>() / 2));

@@ -134,7 +134,7 @@ impl Geometry {
         Geometry::new(0, shape).with_srid(srid)
     }
 
-    /// A box as a polygon, or as a line or a point if it has no area.
+    /// Converts a bounding box to a polygon, or to a line or a point if the box has no area.
     pub fn envelope(bounds: bounds::Bounds, srid: i32) -> Result<Geometry> {
         let [x0, y0, x1, y1] = bounds;
         match (x0 == x1, y0 == y1) {
@@ -167,7 +167,7 @@ impl Geometry {
         }
     }
 
-    /// A point; 22023 unless both coordinates are finite.
+    /// Creates a point. Fails with 22023 unless both coordinates are finite.
     pub fn point(x: f64, y: f64, srid: i32) -> Result<Geometry> {
         if !(x.is_finite() && y.is_finite()) {
             let message = format!("coordinates must be finite, not ({x}, {y})");
@@ -219,12 +219,12 @@ impl Geometry {
         ewkb::decode(bytes)
     }
 
-    /// X of a point, None for an empty one; 22023 for other kinds.
+    /// Returns the X coordinate of a point, or `None` if the point is empty. Fails with 22023 for other kinds of geometry.
     pub fn x(&self) -> Result<Option<f64>> {
         self.ordinate("ST_X", |p| p.x())
     }
 
-    /// Y of a point, None for an empty one; 22023 for other kinds.
+    /// Returns the Y coordinate of a point, or `None` if the point is empty. Fails with 22023 for other kinds of geometry.
     pub fn y(&self) -> Result<Option<f64>> {
         self.ordinate("ST_Y", |p| p.y())
     }
@@ -249,8 +249,8 @@ impl Geometry {
         }
     }
 
-    /// Casts to `geography`, which has degrees on WGS 84. An unknown SRID is taken as WGS 84, and any other SRID fails with
-    /// 0A000. Out-of-range coordinates are normalised.
+    /// Casts the geometry to `geography`, whose coordinates are degrees on WGS 84. An unknown SRID is taken as WGS 84.
+    /// Fails with 0A000 for any other reference system. Out-of-range coordinates are normalised.
     pub fn into_geography(self) -> Result<Geometry> {
         match self.srid {
             0 | SRID_WGS84 => Ok(Geometry::new(SRID_WGS84, geography::onto_globe(self.shape))),
@@ -262,10 +262,10 @@ impl Geometry {
     }
 }
 
-/// Reads a column's text input into the EWKB to store.
+/// Parses the text input of a spatial column, and returns the EWKB to store.
 ///
-/// Errors: 22P02 for text that is no geometry, 22023 for another subtype than `kind` or a
-/// geography in a foreign reference system, 0A000 for Z, M and curves.
+/// Fails with 22P02 for malformed text, and with 22023 if the subtype differs from `kind`. Fails with 0A000 for Z, M and
+/// curves, and for a geography that is not in WGS 84.
 pub fn parse_text(text: &str, geography: bool, kind: Option<Kind>) -> Result<Vec<u8>> {
     let mut geometry = Geometry::from_text(text)?;
     if geography {

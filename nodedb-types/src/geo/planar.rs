@@ -12,13 +12,14 @@ use super::prepared::Prepared;
 use super::relate::{Relation, check_srids};
 use crate::failure::Result;
 
-/// `ST_Distance`; None where one of them is empty.
+/// Returns the planar distance between two geometries (`ST_Distance`). `None` if either is empty.
 pub fn distance(a: &Geometry, b: &Geometry) -> Result<Option<f64>> {
     let (a, b) = prepared(a, b)?;
     Ok(a.nearest(&b, f64::INFINITY).map(|(distance, ..)| distance))
 }
 
-/// `ST_DWithin`; false where one of them is empty. 22023 for a negative radius.
+/// Whether two geometries are within `radius` of each other (`ST_DWithin`). False if either is empty. Fails with 22023 for
+/// a negative radius.
 pub fn dwithin(a: &Geometry, b: &Geometry, radius: f64) -> Result<bool> {
     let (a, b) = prepared(a, b)?;
     is_within(&a, &b, radius)

@@ -54,7 +54,8 @@ pub struct Segment {
     pub polygon: u32,
 }
 
-/// Positive if `c` is to the left of the line from `a` to `b`, and 0 if it is on it. Exact.
+/// Returns the side of the line from `a` to `b` on which `c` lies: positive for left, 0 for on the line, and negative for
+/// right. The test has no rounding error.
 #[inline]
 pub fn side(a: Coord, b: Coord, c: Coord) -> i8 {
     match RobustKernel::orient2d(a, b, c) {
@@ -105,7 +106,7 @@ impl Segment {
         by_position(&self.a, &self.b) == by_position(&other.a, &other.b)
     }
 
-    /// The distance from `c`, and the nearest point of the segment.
+    /// Returns the distance from `c` to the segment, and the point of the segment that is nearest to `c`.
     pub fn nearest(&self, c: Coord) -> (f64, Coord) {
         if self.role == Role::Point {
             return (distance(c, self.a), self.a);
@@ -272,7 +273,8 @@ impl Prepared {
         &self.segments
     }
 
-    /// The boundary points of the shape's lines: the points at which an odd number of line ends lie.
+    /// Returns the boundary points of the shape's lines. A point is on the boundary if lines start or end there an odd
+    /// number of times.
     pub fn ends(&self) -> &[Coord] {
         &self.ends
     }
@@ -305,7 +307,7 @@ impl Prepared {
     }
 
     /// Visits, in order, the segments whose bounding boxes satisfy `is_wanted`. Stops and returns true as soon as `visit`
-    /// returns true. If `is_wanted` accepts a box, it must also accept every box that contains it.
+    /// returns true. If `is_wanted` accepts a box, it must also accept every enclosing box.
     pub fn search(
         &self,
         is_wanted: impl Fn(&Bounds) -> bool,

@@ -57,7 +57,7 @@ fn symbols_match(matrix: &[u8], pattern: &[u8]) -> bool {
     })
 }
 
-/// `ST_RelateMatch`. Fails with 22023 unless both have nine symbols.
+/// Whether a DE-9IM matrix matches a pattern (`ST_RelateMatch`). Fails with 22023 unless both have nine symbols.
 pub fn matches(matrix: &str, pattern: &str) -> Result<bool> {
     let checked = |text: &str| {
         let is_symbol = |c: u8| b"TF*012".contains(&c.to_ascii_uppercase());
@@ -172,8 +172,8 @@ fn locate_on(shape: &Prepared, s: &Segment, c: Coord, is_rounded: bool) -> Locat
     }
 }
 
-/// A named spatial relation between two shapes. It can hold only if they have a common point, except for `Disjoint`, and
-/// for `Equals` of empty shapes.
+/// A named spatial relation between two shapes. Shapes without a common point can only be `Disjoint`, and also `Equals` if
+/// both are empty.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Relation {
     Intersects,

@@ -61,7 +61,7 @@ fn chord(a: Vector, b: Vector) -> f64 {
     dot(between, between).sqrt()
 }
 
-/// The angle between two unit vectors, radians.
+/// Returns the angle between two unit vectors, in radians.
 pub fn angle(a: Vector, b: Vector) -> f64 {
     let normal = cross(a, added(b, a, -1.0));
     dot(normal, normal).sqrt().atan2(dot(a, b))

@@ -66,13 +66,14 @@ pub(super) fn common_point(s: &Segment, t: &Segment) -> Coord {
     }
 }
 
-/// The position of a piece of a segment relative to one shape.
+/// Describes how a piece of a segment lies relative to one shape: whether the shape's area is to its left or right, and
+/// whether it runs along one of the shape's lines.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Cover {
     /// Whether the shape's area lies on the left of the piece. The field `right` is for the other side.
     pub left: bool,
     pub right: bool,
-    /// The index of the first line segment of the shape that the piece runs along, if any.
+    /// If the piece runs along a line of the shape, the index of the first such line segment.
     pub line: Option<usize>,
 }
 
@@ -86,7 +87,7 @@ impl Cover {
     }
 }
 
-/// A part of a segment that nothing crosses.
+/// A piece of a segment that was split where it meets other shapes. No line or ring crosses the piece.
 #[derive(Clone, Copy, Debug)]
 pub struct Piece<const N: usize> {
     pub a: Coord,
@@ -112,7 +113,7 @@ struct Overlap {
     segment: usize,
 }
 
-/// Cuts segments by the lines and rings of `N` shapes.
+/// Splits segments at the points where they meet the lines and polygon rings of `N` shapes.
 pub struct Splitter<'a, const N: usize> {
     shapes: [&'a Prepared; N],
     /// The pieces of the most recently split segment, from its start to its end.

@@ -272,7 +272,7 @@ pub(super) fn empty(kind: Kind) -> Shape {
     }
 }
 
-/// `ST_AsText`: WKT, at most fifteen decimals.
+/// Formats a geometry as WKT with at most fifteen decimals (`ST_AsText`).
 pub fn format(geometry: &Geometry) -> String {
     let mut out = String::new();
     put(&geometry.shape, &mut out);

@@ -29,7 +29,8 @@ fn ten_to(power: i32) -> BigInt {
 }
 
 impl Numeric {
-    /// The digits of a finite value as one integer, to be divided by ten to the power of [`Numeric::scale`].
+    /// Returns a finite value as an unscaled integer. The value equals that integer divided by 10 to the power of
+    /// [`Numeric::scale`].
     pub fn to_big(&self) -> BigInt {
         if let Some((unscaled, _)) = self.narrow() {
             return unscaled.into();
@@ -40,7 +41,7 @@ impl Numeric {
         if all.is_negative { -size } else { size }
     }
 
-    /// `unscaled / 10^scale`. 22003 if it has too many digits.
+    /// Creates the numeric `unscaled / 10^scale`. Fails with 22003 if it has too many digits.
     pub fn from_big(unscaled: &BigInt, scale: i32) -> Result<Numeric> {
         match (i128::try_from(unscaled), u8::try_from(scale)) {
             (Ok(unscaled), Ok(scale)) => Numeric::new(unscaled, scale),
@@ -48,7 +49,8 @@ impl Numeric {
         }
     }
 
-    /// `above / below`, rounded half away from zero to a scale that is not negative.
+    /// Divides `above` by `below`, and rounds half away from zero to `scale` digits after the point. `scale` must not be
+    /// negative.
     pub fn from_ratio(above: &BigInt, below: &BigInt, scale: i32) -> Result<Numeric> {
         if below.sign() == Sign::NoSign {
             return Err(division_by_zero());
@@ -183,7 +185,7 @@ impl Numeric {
     }
 
     /// Divides by `other`. The quotient has at least 16 significant digits, and at least the scale of either operand. As in
-    /// PostgreSQL, its size is estimated in groups of four digits.
+    /// PostgreSQL, the scale is chosen by estimating the quotient's magnitude in groups of four digits.
     pub fn checked_div(&self, other: &Numeric) -> Result<Numeric> {
         if let Some(special) = self.special_quotient(other)? {
             return Ok(special);

@@ -65,7 +65,7 @@ impl Digits {
         }
     }
 
-    /// Appends zeros until it has at least this scale.
+    /// Appends zeros to the digits until the scale is at least `scale`.
     pub(super) fn extend_to(&mut self, scale: i64) {
         if scale > self.scale && !self.digits.is_empty() {
             let length = self.digits.len() + (scale - self.scale) as usize;
@@ -140,7 +140,8 @@ impl Digits {
     }
 }
 
-/// Returns the bytes as text if they are a valid wide numeric, as [`Digits::finish`] writes it.
+/// Validates the stored text of a wide numeric (one of more than 38 digits), as [`Digits::finish`] writes it. `None` if the
+/// bytes are not such a text.
 pub(super) fn wide_text(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok()?;
     let size = text.strip_prefix('-').unwrap_or(text);

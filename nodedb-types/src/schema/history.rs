@@ -18,8 +18,8 @@ use crate::row::RowView;
 use crate::schema::{Collection, Column, Index};
 use crate::value::DataType;
 
-/// The system columns that a row version has in addition to the table's columns. Users can neither create nor name the last
-/// one.
+/// The system columns that each row version of a system-versioned table has in addition to the table's own. The last one is
+/// internal: users can neither create nor name it.
 pub const COLUMNS: [(&str, DataType); 7] = [
     ("row_start", DataType::TimestampTz),
     ("row_end", DataType::TimestampTz),
@@ -30,7 +30,7 @@ pub const COLUMNS: [(&str, DataType); 7] = [
     ("", DataType::Int8),
 ];
 
-/// The position of `row_start` in [`COLUMNS`]. Each end column directly follows its start column.
+/// The position of `row_start` in [`COLUMNS`]. In that list, each start column is directly followed by its end column.
 pub const START: usize = 0;
 pub const END: usize = 1;
 pub const START_COMMIT: usize = 2;
@@ -39,7 +39,7 @@ pub const START_ROLE: usize = 4;
 pub const END_ROLE: usize = 5;
 pub const VERSION: usize = 6;
 
-/// The end time (`infinity`) and the end commit of a row version that is still current.
+/// The value that a still current row version has as its end time (`infinity`) and as its end commit.
 pub const OPEN: i64 = i64::MAX;
 /// The placeholder for the time of an uncommitted change: 9999-12-31 23:59:59.999999 UTC.
 pub const PENDING_US: i64 = 253_402_300_799_999_999;
@@ -52,11 +52,11 @@ pub(crate) const VERSION_KEY_BYTES: usize = 9;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Versioning {
     pub history: CollectionId,
-    /// The position of the first of [`COLUMNS`].
+    /// The position in the table of the first versioning column, see [`COLUMNS`].
     pub first: usize,
-    /// The history is complete from this time on, in microseconds since 1970. `i64::MIN` if it always was.
+    /// The time from which the history is complete, in microseconds since 1970. `i64::MIN` if it has always been complete.
     pub since_us: i64,
-    /// `history_retention` as it was written, and in microseconds.
+    /// The option `history_retention`, as the text that the user wrote and as a duration in microseconds.
     pub retention: Option<(String, i64)>,
 }
 
@@ -109,7 +109,8 @@ impl Collection {
         Some(history)
     }
 
-    /// For a history collection, the position of the first of [`COLUMNS`]; otherwise `None`. It also works on cores.
+    /// For the history of a system-versioned table, the position of the first versioning column ([`COLUMNS`]). `None` for
+    /// other collections. Cores can call this too.
     #[inline]
     pub fn history_columns(&self) -> Option<usize> {
         let last = *self.key.last()?;
@@ -138,8 +139,8 @@ impl Index {
     }
 }
 
-/// Returns the number of bytes by which a row may grow without an update of its values. This is 0 except for a current
-/// version in a history, which grows when it ends. Fails with XX001 for a malformed row.
+/// Returns how many bytes must stay free in a row so that it can grow later. This is 0, except for a current version in a
+/// system-versioned table's history, which grows when it ends. Fails with XX001 for a malformed row.
 pub fn room_to_end(of: &Collection, row: &[u8]) -> Result<usize> {
     let Some(first) = of.history_columns() else {
         return Ok(0);
@@ -149,8 +150,9 @@ pub fn room_to_end(of: &Collection, row: &[u8]) -> Result<usize> {
     Ok(if is_current { VERSION_END_BYTES } else { 0 })
 }
 
-/// Replaces the placeholder time and commit in an encoded row version with those of `commit_ts`. `None` if the row has no
-/// placeholders. `first` comes from [`Collection::history_columns`]. Fails with XX001 for a malformed row.
+/// Stamps an encoded version of a system-versioned row with `commit_ts`, replacing the placeholders for its time and
+/// commit. `None` if the row has no placeholders. `first` comes from [`Collection::history_columns`]. Fails with XX001 for
+/// a malformed row.
 pub fn stamped(row: &[u8], first: usize, commit_ts: CommitTs) -> Result<Option<Vec<u8>>> {
     let (view, mut stamped) = (RowView::new(row)?, None);
     let (time, commit) = (

@@ -34,7 +34,7 @@ impl Strategy {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Partitioning {
     pub strategy: Strategy,
-    /// Positions of the key's columns. An expression is a hidden generated column.
+    /// The positions of the partition key's columns. An expression in the key is represented by a hidden generated column.
     pub key: Vec<usize>,
 }
 
@@ -102,7 +102,7 @@ pub fn remainder(modulus: u32, values: &[Value]) -> Result<u32> {
     Ok((hash::of_row(values)? % u64::from(modulus)) as u32)
 }
 
-/// The key of the rows whose hash has this remainder.
+/// Returns the encoded partition key of the rows whose hash has this remainder, for hash partitioning.
 pub fn remainder_key(remainder: u32) -> Vec<u8> {
     remainder.to_be_bytes().to_vec()
 }
@@ -184,7 +184,7 @@ impl Bound<Vec<u8>> {
         }
     }
 
-    /// Whether a row can satisfy both bounds. For hash bounds, one modulus must be a factor of the other.
+    /// Whether a row could belong to both partitions. For two hash bounds, one modulus must be a factor of the other.
     pub fn overlaps(&self, other: &Self) -> bool {
         match (self, other) {
             (Bound::Default, Bound::Default) => true,
@@ -226,7 +226,7 @@ impl crate::Collection {
         self.properties.partitioning.is_some()
     }
 
-    /// The positions of the partition key's columns; none unless it is partitioned.
+    /// The positions of the partition key's columns. Empty if the table is not partitioned.
     pub fn partition_key(&self) -> &[usize] {
         self.properties
             .partitioning
@@ -239,7 +239,7 @@ impl crate::Collection {
         self.properties.partition.as_ref().map(|own| &own.bound)
     }
 
-    /// Fails with 0A000 for a partitioned table. `what`: the feature, such as "a change stream".
+    /// Fails with 0A000 if the table is partitioned. `what` names the unsupported feature, such as "a change stream".
     pub fn refuse_partitioned(&self, what: &str) -> Result<()> {
         match self.is_partitioned() {
             true => Err(Failure::unsupported(format!(

@@ -24,7 +24,7 @@ pub struct TableProperties {
     pub partition: Option<Partition>,
     pub embeddings: Vec<Embedding>,
     pub versioning: Option<Versioning>,
-    /// Set in the derived definition of a history: the id of its table.
+    /// If this collection is the history of a system-versioned table, the id of that table.
     pub history_of: Option<CollectionId>,
     pub period: Option<Period>,
 }
@@ -38,8 +38,8 @@ pub struct Period {
     pub columns: [usize; 2],
 }
 
-/// `EMBED (source) USING model` on a vector column. An update that changes the text makes the vector NULL, and a consumer
-/// computes the vectors that are NULL.
+/// The `EMBED (source) USING model` clause of a vector column. An update of the source text sets the vector to NULL. A
+/// background consumer computes the missing vectors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Embedding {
     /// The id of the consumer that computes the vectors.
@@ -54,8 +54,8 @@ pub struct Embedding {
 /// `WITH (sync = true)`: replicas push changes to the table and pull its rows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Synced {
-    /// The sync epoch, which is part of the key of each row's merge stamps. A new epoch invalidates the old stamps. 0
-    /// requests a new epoch.
+    /// The table's sync epoch. The stamps that sync keeps for merging each row are stored under it, so a new epoch
+    /// invalidates all old stamps. The value 0 requests a new epoch.
     pub epoch: u64,
     /// The positions of the counter columns, whose concurrent changes are added together.
     pub counters: Vec<usize>,
@@ -63,8 +63,8 @@ pub struct Synced {
     pub retention_seconds: u64,
 }
 
-/// The subscription by which a table replicates a table on another server. The first four fields are equal for all tables
-/// of one subscription.
+/// The subscription by which a table replicates a table on another server. All tables of one subscription have the same
+/// `id`, `name`, `connection` and `is_enabled`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Subscribed {
     pub id: CollectionId,
@@ -77,7 +77,7 @@ pub struct Subscribed {
     pub condition: Option<String>,
 }
 
-/// A URL that may have a password.
+/// The connection URL of a subscription's server. It may contain a password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Connection(pub String);
 
@@ -108,8 +108,8 @@ pub enum ReplicaIdentity {
 pub struct IndexProperties {
     /// The access method named in the index definition, if a different method implements the index.
     pub method: Option<String>,
-    /// The operator class named in the definition for each column. Empty if the method that implements the index supports
-    /// these classes itself.
+    /// The operator class that the definition names for each column. Empty unless the index is implemented by another
+    /// method that does not support these classes.
     pub classes: Vec<Option<String>>,
     pub storage: StorageParameters,
     pub exclusion: Option<Exclusion>,
@@ -124,6 +124,7 @@ pub struct Exclusion {
     pub timing: ReferenceTiming,
     /// Whether this implements a deferrable `UNIQUE` constraint. All its operators are then `=`.
     pub is_unique: bool,
-    /// A hidden column that is true for the rows that satisfy the index's condition, and NULL for all others.
+    /// For a partial exclusion constraint, the position of a hidden column that is true for the rows that satisfy its
+    /// condition, and NULL for all others.
     pub guard: Option<usize>,
 }

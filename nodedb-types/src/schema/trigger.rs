@@ -96,9 +96,9 @@ pub struct Trigger {
     pub is_per_row: bool,
     /// Whether the trigger is asynchronous: it is fired by the committed events of its table, and not by statements.
     pub is_async: bool,
-    /// `WHEN`, as SQL over `old` and `new`.
+    /// The trigger's `WHEN` condition, as SQL that can refer to `old` and `new`.
     pub condition: Option<String>,
-    /// The id of its function.
+    /// The id of the function that the trigger calls.
     pub routine: CollectionId,
     pub arguments: Arc<[String]>,
     /// The name of the `OLD TABLE` transition table, if the trigger has one.

@@ -96,7 +96,7 @@ pub struct Materialized {
     pub query: String,
     /// The relations that the query names, with their column counts, as in [`View::reads`].
     pub reads: Vec<(RelationName, usize)>,
-    /// False after `WITH NO DATA`: reading it is an error.
+    /// Whether the materialized view has been populated. It is false after `WITH NO DATA`, and reading the view then fails.
     pub is_populated: bool,
     /// For an incremental view, the consumer that maintains it.
     pub consumer: Option<CollectionId>,

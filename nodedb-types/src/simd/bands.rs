@@ -25,8 +25,9 @@ pub struct Table {
     /// The latitude at which the first band begins. From there on, there are `per_degree` bands for each degree.
     pub south: f64,
     pub per_degree: f64,
-    /// Two distances from the centre for each band, in degrees of longitude. A point is certainly inside up to the first
-    /// (negative if no point is), and certainly outside beyond the second.
+    /// Two distances from the circle's centre for each latitude band, in degrees of longitude. A point within the first
+    /// distance is certainly inside, and a point beyond the second is certainly outside. The first is negative if no point
+    /// of the band is certainly inside.
     pub widths: [[f64; 2]; BANDS],
 }
 

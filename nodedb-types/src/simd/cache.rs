@@ -3,7 +3,7 @@
 /// Bytes of a cache line.
 const LINE_BYTES: usize = 64;
 
-/// Begins to load items that will be read soon. It does not wait for them.
+/// Hints to the processor to load `items` into its cache. It returns without waiting for the load.
 #[inline]
 pub fn prefetch<T>(items: &[T]) {
     let mut at = 0;

@@ -6,8 +6,9 @@
 
 use std::sync::OnceLock;
 
-/// A dot product kernel. The first slice packs two unsigned 4-bit numbers in each byte. The second and third hold the
-/// factors for the low and the high numbers. All three have the same length.
+/// A kernel for the dot product of unsigned 4-bit numbers with an 8-bit query. The first slice packs two numbers into each
+/// byte. The second slice has the query elements for the low nibbles, and the third those for the high nibbles. All three
+/// have the same length.
 pub type Dot = fn(&[u8], &[i8], &[i8]) -> i32;
 
 /// Returns the fastest dot product kernel that this processor supports.

@@ -126,7 +126,8 @@ impl Dimension {
         Err(Failure::new(SqlState::ProgramLimitExceeded, message))
     }
 
-    /// The number of elements of an array with these dimensions. 54000 if there can be no such array.
+    /// Returns the number of elements of an array with these dimensions. Fails with 54000 if they exceed the limits of an
+    /// array.
     pub fn elements(dimensions: &[Dimension]) -> Result<usize> {
         Dimension::check_count(dimensions.len())?;
         let mut count = usize::from(!dimensions.is_empty());
@@ -241,7 +242,7 @@ impl Array {
         self.view().dimensions().unwrap_or_default()
     }
 
-    /// Whether it is empty, or has one dimension with subscripts from 1.
+    /// Whether the array is a plain list: empty, or one-dimensional with subscripts that start at 1.
     pub fn is_list(&self) -> bool {
         self.view().word(0) & SHAPED == 0
     }

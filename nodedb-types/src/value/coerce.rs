@@ -180,7 +180,7 @@ fn mismatch(value: &Value, to: &DataType) -> Failure {
     .with_hint("You will need to rewrite or cast the expression.")
 }
 
-/// PostgreSQL's message for a number that does not fit.
+/// Creates PostgreSQL's error for a number that is out of range for the type `to`.
 pub(crate) fn out_of_range(to: &DataType) -> Failure {
     Failure::new(
         SqlState::NumericOutOfRange,

@@ -26,7 +26,8 @@ use crate::value::{Record, Value};
 
 /// The maximum nesting depth of JSON arrays and objects. The parser recurses on the stack of the calling thread.
 pub const DEPTH_MAX: usize = 512;
-/// The maximum total number of digits (bytes) that expanding the exponents of numbers may add to one JSON document.
+/// The maximum number of bytes by which a JSON document may grow when the exponents of its numbers are written out as
+/// digits.
 pub const EXPANSION_MAX: usize = 64 << 10;
 
 /// A document in memory. Numbers are kept as their canonical text.
@@ -107,7 +108,7 @@ pub fn negated(number: &str) -> String {
     }
 }
 
-/// Checks JSON text and gives its canonical form; errors as [`Json::parse`].
+/// Validates JSON text and returns its canonical `jsonb` form. Fails like [`Json::parse`].
 pub fn canonical(text: &str) -> Result<String> {
     let document = Json::parse(text)?;
     let mut out = String::with_capacity(text.len());
@@ -132,8 +133,8 @@ pub fn object<'a>(members: impl IntoIterator<Item = (&'a str, &'a Value)>) -> St
     out
 }
 
-/// Appends a value as JSON: numbers and booleans as themselves (NaN and infinities as strings,
-/// JSON has none), vectors as arrays, timestamps in ISO 8601, everything else as its text.
+/// Appends a value as JSON. Numbers and booleans keep their type, except that NaN and the infinities become strings.
+/// Vectors become arrays, timestamps become ISO 8601 strings, and other values are written in their text form.
 pub fn write_value(value: &Value, out: &mut String) {
     budget::tick();
     match value {
@@ -194,7 +195,8 @@ pub fn write_value(value: &Value, out: &mut String) {
     }
 }
 
-/// Appends a value as `to_json` writes it: without blanks, fields in their order, and documents as they are.
+/// Appends a value as JSON, as `to_json` writes it. No blanks are added, row fields keep their order, and JSON values are
+/// copied unchanged.
 pub fn write_text(value: &Value, out: &mut String) {
     match value {
         Value::Float4(v) if v.is_finite() => text::format(value, out),

@@ -66,7 +66,8 @@ pub fn encode(value: &Value, out: &mut Vec<u8>) -> Result<()> {
     encode_any(value, false, out)
 }
 
-/// Bytes that compare exactly as the values do, for a value of any type. They are not stored or decoded.
+/// Returns a sort key for a value of any type. Comparing two such keys bytewise gives the order of the values. The keys are
+/// never stored or decoded.
 pub fn sortable(value: &Value) -> Result<Vec<u8>> {
     let mut out = Vec::new();
     encode_any(value, true, &mut out)?;
@@ -202,9 +203,8 @@ pub fn check_length(key: &[u8]) -> Result<()> {
     .with_hint("Values larger than this cannot be keys or be indexed by btree."))
 }
 
-/// Reads one key from the start of `bytes`: the value (equal to the one encoded; numerics and
-/// intervals in their normal form) and the number of bytes it took. XX001 for bytes that
-/// [`encode`] did not write.
+/// Decodes one key from the start of `bytes`. Returns the value and the number of bytes read. The value equals the encoded
+/// one, but numerics and intervals are normalised. Fails with XX001 for bytes that [`encode`] did not write.
 pub fn decode(bytes: &[u8], data_type: &DataType) -> Result<(Value, usize)> {
     let mut rest = Rest { bytes };
     let value = match rest.array::<1>()? {
@@ -350,8 +350,8 @@ fn escape(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend([0x00, 0x01]);
 }
 
-/// The shard that owns a key: the top bits of its hash. `seed` belongs to the data directory;
-/// `shards` is a power of two.
+/// Returns the shard that owns a key, chosen by the top bits of the key's hash. `seed` is the data directory's hash seed.
+/// `shards` must be a power of two.
 pub fn shard_of(key: &[u8], seed: u64, shards: u16) -> ShardId {
     debug_assert!(shards.is_power_of_two());
     let hash = xxh3_64_with_seed(key, seed);

@@ -133,8 +133,8 @@ impl Record {
         fields.iter().map(value).collect()
     }
 
-    /// Calls `show` for each field with its value for output, in which `char(n)` is padded. Malformed bytes give NULL,
-    /// because output cannot fail.
+    /// Calls `show` with each field and its output value. `char(n)` values are padded. Malformed bytes give NULL, because
+    /// output cannot fail.
     pub fn shown(&self, mut show: impl FnMut(usize, &Field, Value)) {
         for (at, field) in self.fields().iter().enumerate() {
             let value = self.get(at).unwrap_or(Value::Null);
@@ -142,7 +142,7 @@ impl Record {
         }
     }
 
-    /// A copy in which one field has another value.
+    /// Returns a copy of the row with the field at position `at` set to `value`.
     pub fn with(&self, at: usize, value: Value) -> Result<Record> {
         let mut values = self.values()?;
         *values.get_mut(at).ok_or_else(undefined)? = value;
@@ -166,7 +166,8 @@ impl Record {
         Record::new(to, &values.collect::<Result<Vec<_>>>()?)
     }
 
-    /// Fails with 42846 unless `to` has `given` fields.
+    /// Checks that a row of `given` fields can be cast to the row type `to`. Fails with 42846 if `to` has a different
+    /// number of fields.
     pub fn check_width(from: RowType, given: usize, to: RowType) -> Result<()> {
         let detail = match to.fields().map(|fields| given.cmp(&fields.len())) {
             Some(std::cmp::Ordering::Less) => "Input has too few columns.",

@@ -51,10 +51,10 @@ const WIDE: usize = 4;
 
 const _: () = assert!(LARGE_ROW_BYTES_MAX < u32::MAX as usize && COLUMNS_MAX < u16::MAX as usize);
 
-/// Encodes a row whose values have their columns' types already (see [`Value::coerce`]).
+/// Encodes a row. Each value must already have its column's type, see [`Value::coerce`].
 ///
-/// Errors: 54000 above [`VALUE_BYTES_MAX`] or [`LARGE_ROW_BYTES_MAX`], 54011 above [`COLUMNS_MAX`], XX000 for a value
-/// of another type than its column.
+/// Fails with 54000 above [`VALUE_BYTES_MAX`] or [`LARGE_ROW_BYTES_MAX`], with 54011 above [`COLUMNS_MAX`], and with XX000
+/// for a value of the wrong type.
 pub fn encode(values: &[Value], types: &[DataType]) -> Result<Vec<u8>> {
     let mut row = Vec::new();
     encode_into(values, types, &mut row)?;
@@ -137,8 +137,8 @@ pub fn project(row: &[u8], columns: &[usize]) -> Result<Box<[u8]>> {
     Ok(projected.into_boxed_slice())
 }
 
-/// Extends an encoded row that has fewer columns than the encoded row `added`, taking the missing columns from `added`. A
-/// malformed row is returned unchanged, and fails when its columns are read.
+/// Fills in the columns that were added after `row` was written, taking their values from `added`. Both arguments are
+/// encoded rows. A malformed row is returned unchanged, and fails later when its columns are read.
 pub fn extended<'a>(row: &'a [u8], added: &[u8]) -> Cow<'a, [u8]> {
     let (Ok(own), Ok(more)) = (RowView::new(row), RowView::new(added)) else {
         return Cow::Borrowed(row);
@@ -263,7 +263,7 @@ fn length_bound(value: &Value) -> usize {
     }
 }
 
-/// Appends the bytes of a value that is not NULL. XX000 when it has another type.
+/// Appends the encoded bytes of a non-NULL value to a row. Fails with XX000 if the value is not of `data_type`.
 pub(crate) fn append(value: &Value, data_type: &DataType, row: &mut Vec<u8>) -> Result<()> {
     match (value, data_type) {
         (Value::Bool(v), DataType::Bool) => row.push(u8::from(*v)),

@@ -30,10 +30,10 @@ pub use bytes::{parse_escaped, parse_hex};
 pub use float::{format_float4, format_float8};
 pub use style::{Formats, Style};
 
-/// Reads the text form of a value of `data_type`. NULL has no text form.
+/// Parses the text form of a value of `data_type`. NULL has no text form.
 ///
-/// Errors: 22P02 for text that is no value of the type (22007 for dates), 22003 and 22008 out of
-/// range, 22001 too long, 22021 for a NUL in text, 22000 for a vector of another dimension.
+/// Fails with 22P02 for malformed text (22007 for dates), 22003 or 22008 for a value out of range, 22001 for a string that
+/// is too long, 22021 for a NUL in text, and 22000 for the wrong vector dimension.
 pub fn parse(text: &str, data_type: &DataType) -> Result<Value> {
     budget::scan(text.len());
     match data_type {
@@ -129,7 +129,7 @@ pub fn format_in(value: &Value, style: &Style, out: &mut String) {
     }
 }
 
-/// Appends the text form. NULL, which has none, appends nothing: callers mark it their own way.
+/// Appends the text form of a value. It appends nothing for NULL, so the caller must mark NULLs itself.
 pub fn format(value: &Value, out: &mut String) {
     budget::tick();
     match value {

@@ -60,7 +60,7 @@ impl Metric {
         Metric::ALL.into_iter().find(|m| m.operator() == operator)
     }
 
-    /// The metric of an operator class of a type, such as `halfvec_l2_ops`.
+    /// Returns the distance metric of a vector operator class, such as `halfvec_l2_ops`.
     pub fn from_operator_class(name: &str) -> Option<Metric> {
         Some(match name.split_once('_')?.1 {
             "l2_ops" => Metric::L2,
@@ -164,7 +164,7 @@ pub fn distance(metric: Metric, a: &[f32], b: &[f32]) -> f64 {
     }
 }
 
-/// [`distance`] that refuses unequal dimensions, for SQL.
+/// Like [`distance`], but fails if the dimensions differ. SQL functions use this form.
 pub fn distance_checked(metric: Metric, a: &[f32], b: &[f32]) -> Result<f64> {
     check_same_dimensions(a, b)?;
     Ok(distance(metric, a, b))

@@ -37,7 +37,8 @@ pub struct Relation {
     pub name: String,
     /// Whether to fetch the rows that reference this row (`true`), or the one row that this row references (`false`).
     pub is_many: bool,
-    /// Selects the foreign key if the two tables have several, by its name or by one of its referencing columns.
+    /// Selects the foreign key to follow if the two tables have several. It is the name of the key, or of one of its
+    /// referencing columns.
     pub via: Option<String>,
     pub level: Level,
 }

@@ -6,7 +6,7 @@ use super::search::{Fusion, SearchOptions};
 use super::{MAGIC, violation};
 use crate::{Failure, Result, SqlState, Value};
 
-/// The first message of each side.
+/// The first message that the client and the server each send on a native protocol connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
     /// The protocol version. The client sends the newest that it supports, and the server replies with the chosen one.
@@ -50,8 +50,8 @@ impl Hello {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
     pub user: String,
-    /// The credential of a client that does not log in by password: an access token ([`crate::access_token`]), or the
-    /// secret with which the node's own process connects. Otherwise empty.
+    /// The credential for a login without a password: an access token ([`crate::access_token`]), or the secret with which
+    /// the node's own process connects. Empty for a login by password.
     pub pass: String,
     /// The client's SCRAM message, see [`crate::scram`].
     pub proof: String,
@@ -117,7 +117,7 @@ pub enum Request {
         text: String,
         params: Vec<Value>,
     },
-    /// Rows by primary key, in the order of the keys; missing ones are left out.
+    /// Reads rows by primary key. They are returned in the order of the keys, and missing rows are omitted.
     Get {
         collection: String,
         keys: Vec<Value>,
@@ -140,7 +140,7 @@ pub enum Request {
     Copy {
         text: String,
     },
-    /// Like [`Request::Sql`], but a numeric parameter keeps its own type, as a literal does. Its type is not inferred from
+    /// Like [`Request::Sql`], but a numeric parameter keeps its own type, as a literal does, instead of taking a type from
     /// the context.
     TypedSql {
         text: String,
@@ -151,18 +151,19 @@ pub enum Request {
     ExpectSchema {
         schema: String,
     },
-    /// A row for each table and view, with its description in the form that [`Request::ExpectSchema`] takes.
+    /// Requests one row for each table and view, with its description in the format that [`Request::ExpectSchema`] accepts.
     DescribeSchema,
     Ping,
     /// Begins a transaction: the requests that follow on the connection are part of it.
     Begin,
-    /// Commits the transaction. If one of its requests has failed, it is rolled back and this request fails with 25P02.
+    /// Commits the transaction. If an earlier request in the transaction has failed, the transaction is rolled back
+    /// instead, and this request fails with 25P02.
     Commit,
     Rollback,
 }
 
-/// A query on one collection: a Boolean combination of predicates, an order, a limit, and columns or a count. A SQL query
-/// on one collection gets the same plan.
+/// A query on one collection: a Boolean combination of predicates, an order, a limit, and columns or a count. It gets the
+/// same plan as the equivalent SQL query.
 #[derive(Clone, PartialEq, Debug)]
 pub struct SetQuery {
     pub collection: String,
@@ -172,7 +173,7 @@ pub struct SetQuery {
     pub offset: u64,
     /// Columns to return; empty for all of them.
     pub columns: Vec<String>,
-    /// Adds the ranking's distance or score as a last column of this name.
+    /// If set, the result gets a last column of this name, which holds each row's distance or score in the ranking.
     pub score: Option<String>,
     /// Return the number of rows only.
     pub count: bool,
@@ -292,7 +293,8 @@ fn read_term(r: &mut Reader<'_>, depth: usize) -> Result<Term> {
 }
 
 impl SetQuery {
-    /// Whether it needs a server that speaks [`SEARCH_VERSION`](super::SEARCH_VERSION).
+    /// Whether the query uses rank fusion or search options, which need a server with protocol version
+    /// [`SEARCH_VERSION`](super::SEARCH_VERSION) or later.
     pub fn is_search(&self) -> bool {
         matches!(self.order, Order::Fusion(_)) || self.options != SearchOptions::default()
     }

@@ -38,7 +38,8 @@ pub const ALPN: &[u8] = b"ndb";
 pub const VERSION: u16 = 7;
 /// The first protocol version with [`Request::TypedSql`] and the schema requests.
 pub const SCHEMA_VERSION: u16 = 7;
-/// The first protocol version with [`Request::Copy`], and in which a ping reports the transaction state.
+/// The first protocol version that supports [`Request::Copy`]. From this version on, the reply to a ping also reports the
+/// transaction state.
 pub const COPY_VERSION: u16 = 6;
 /// The first protocol version with the request [`Fetch`].
 pub const FETCH_VERSION: u16 = 5;
@@ -54,7 +55,7 @@ pub const IN_TRANSACTION: &str = "IN TRANSACTION";
 pub const IN_FAILED_TRANSACTION: &str = "IN FAILED TRANSACTION";
 /// Bytes of a frame's header.
 pub const HEADER_BYTES: usize = 16;
-/// Longest payload, bytes.
+/// The maximum size of a frame's payload, in bytes.
 pub const PAYLOAD_BYTES_MAX: usize = crate::limits::MESSAGE_BYTES_MAX;
 
 /// The kind of message in a frame's payload.
@@ -100,7 +101,7 @@ impl Kind {
     }
 }
 
-/// A frame's header, checked as far as that is possible without the payload.
+/// The header of a native protocol frame. Its own fields are validated, but the payload must still be checked against it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
     pub length: usize,

@@ -16,7 +16,7 @@ pub struct Fusion {
     pub depth: Option<u64>,
 }
 
-/// A distance operator or a text score, and its weight in a fusion.
+/// One input of a rank fusion: a distance operator or a text score, together with its weight.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Ranking {
     pub name: String,

@@ -60,7 +60,8 @@ fn add_leaves(maker: Maker, place: Place, value: &Json, keys: &mut Vec<Key>) {
     }
 }
 
-/// Appends the index keys of a JSON document. They include all keys of every document that it contains.
+/// Appends the index keys of a JSON document. If the document contains another one (`@>`), its keys include all keys of the
+/// other.
 pub(super) fn add_keys(maker: Maker, text: &str, keys: &mut Vec<Key>) -> Result<()> {
     let is_large = text.len() > INVERTED_BYTES_MAX;
     if is_large {

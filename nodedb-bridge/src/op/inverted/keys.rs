@@ -19,11 +19,11 @@ pub(super) enum Tag {
     Whole,
     /// The hash of a value or element whose key encoding is too long.
     Hashed,
-    /// The hash of a scalar in a JSON document and of the keys that lead to it.
+    /// The hash of a scalar in a JSON document, together with the object keys on its path.
     Leaf,
 }
 
-/// Makes the keys of one column.
+/// Builds the inverted index keys for one indexed column.
 #[derive(Clone, Copy)]
 pub(super) struct Maker(u8);
 
@@ -51,7 +51,7 @@ impl Maker {
         }
     }
 
-    /// Whether no other value has this key.
+    /// Whether the index key identifies exactly one value, so that no other value can share it.
     pub(super) fn is_exact(key: &Key) -> bool {
         key[1] == Tag::Whole as u8
     }
@@ -106,7 +106,8 @@ impl Keys {
         }
     }
 
-    /// A weaker condition with at most `most` keys. Parts that do not fit count as true.
+    /// Weakens the condition until it needs at most `most` index keys. The subconditions that do not fit are treated as
+    /// true.
     pub(super) fn within(self, mut most: usize) -> Option<Keys> {
         let Keys::AtLeast(least, parts) = self else {
             return (most > 0).then_some(self);

@@ -30,8 +30,8 @@ fn scan(characters: impl Iterator<Item = Option<char>>, mut see: impl FnMut(Trig
     }
 }
 
-/// The trigrams of a text in their order, with repetitions. The first of a word begins with two blanks, and the last
-/// ends with one.
+/// Returns the trigrams of a text in order, including duplicates. Each word is padded with two spaces in front and one
+/// behind.
 pub fn trigrams(text: &str) -> Vec<Trigram> {
     let mut all = Vec::new();
     scan(text.chars().map(Some), |trigram| all.push(trigram));

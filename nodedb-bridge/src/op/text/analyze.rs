@@ -275,7 +275,7 @@ impl Analyzer {
         }
     }
 
-    /// Whether each stem begins with the first byte of its tokens. The German stem of `äpfel` does not.
+    /// Whether stemming always keeps a token's first byte. The German stemmer, for example, changes that of `äpfel`.
     pub(super) fn keeps_first_byte(&self) -> bool {
         !matches!(self.method, Method::Snowball(_)) && self.synonyms.is_empty()
     }
@@ -289,7 +289,8 @@ impl Analyzer {
         !self.boosts.is_empty()
     }
 
-    /// Returns the amount that an occurrence at `position` in a document adds to its token's frequency.
+    /// Returns the weight of a token occurrence at `position` in a document. The weight is the amount that the occurrence
+    /// adds to the token's frequency.
     #[inline]
     pub fn weight(&self, position: u32) -> u32 {
         match self.has_boosts() {
@@ -452,7 +453,7 @@ impl Positions {
         Positions { column: 0, columns }
     }
 
-    /// The position in the document of a token at `position` in its column.
+    /// Converts a token's position within the current column to its position in the whole document.
     pub fn place(&self, position: u32) -> u32 {
         position * self.columns + self.column
     }

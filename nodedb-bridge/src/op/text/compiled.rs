@@ -39,7 +39,7 @@ pub enum Term {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Scored {
     pub term: usize,
-    /// Only the occurrences in this column count.
+    /// The column to which the term is restricted, if any. Occurrences in other columns do not add to the score.
     pub column: Option<u32>,
     /// The sum of the term's boosts. A boost is 1 unless the query sets it.
     pub weight: f64,
@@ -57,7 +57,7 @@ impl Scored {
     }
 }
 
-/// A leaf of a compiled text query, which evaluates to its own set of rows.
+/// A single term or phrase in a compiled text query. It evaluates to the set of rows that contain it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leaf {
     Term(usize),
@@ -67,7 +67,7 @@ pub enum Leaf {
 /// A sequence of adjacent words, or words that must occur in a certain column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Phrase {
-    /// The words of the phrase, at least one. Each is a pair of its offset from the first word and its term.
+    /// The words of the phrase, each as (offset from the first word, number of its query term). There is at least one.
     pub words: Vec<(u32, usize)>,
     /// The column in which the words must occur, and the number of columns in the index.
     pub column: Option<(u32, u32)>,
@@ -87,7 +87,8 @@ impl Phrase {
         starts
     }
 
-    /// Keeps the positions of the first word at which the phrase may begin.
+    /// Filters the positions of the phrase's first word. If the phrase is restricted to a column, only positions in that
+    /// column are kept.
     pub fn keep_starts(&self, positions: &mut Vec<u32>) {
         if let Some((column, columns)) = self.column {
             positions.retain(|position| position % columns == column);

@@ -33,8 +33,8 @@ impl Fuzzy {
         self.compare(token) == Ok(true)
     }
 
-    /// Returns whether the token is within the edit distance. Sets `next` to a greater string that a sorted scan can skip
-    /// to, because no token between the two matches.
+    /// Returns whether `token` is within the edit distance. Also sets `next` to the string that a scan of sorted tokens can
+    /// skip to: no token between `token` and `next` matches.
     pub fn step(&self, token: &str, next: &mut String) -> bool {
         let compared = self.compare(token);
         next.clear();

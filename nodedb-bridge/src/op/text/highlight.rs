@@ -173,7 +173,7 @@ impl Fragment<'_> {
         self.range.len() + self.marks.len() * (start.len() + stop.len()) + 2 * ELLIPSIS.len()
     }
 
-    /// The fragment with each marked word between `start` and `stop`.
+    /// Returns the fragment's text, with `start` inserted before each highlighted word and `stop` after it.
     pub fn marked(&self, start: &str, stop: &str) -> String {
         let mut out = String::with_capacity(self.marked_bytes(start, stop));
         let mut at = self.range.start;

@@ -52,19 +52,18 @@ pub enum Kind {
     Word,
     /// A bigram: two adjacent characters of a script that is written without spaces.
     Pair,
-    /// The last character of a run in a script that is written without spaces.
+    /// The final character of a stretch of text in a script without spaces, such as Chinese. It is a token by itself.
     Last,
     /// A stop word. It has a position, but is not indexed.
     Stop,
     /// An n-gram of a word.
     Gram,
-    /// A suffix of a word that is shorter than an n-gram.
+    /// The last characters of a word, when too few remain to form an n-gram.
     Suffix,
 }
 
 impl<'a> Token<'a> {
-    /// Returns the prefix to search for when this token is used as a prefix. That is its text, without the hash that ends
-    /// an overlong word.
+    /// Returns the token's text for use in a prefix search. The hash that ends an overlong word is left out.
     pub fn beginning(&self) -> &'a str {
         match self.text.len() > TOKEN_BYTES_MAX && self.kind == Kind::Word {
             true => &self.text[..self.text.len() - HASH_BYTES],
@@ -85,7 +84,8 @@ impl Cursor {
         self.at
     }
 
-    /// Writes the next word to `word`, however long it is. Returns its kind and its bytes in the text.
+    /// Reads the next word of `text` into `word`, without truncating it. Returns the word's kind and its byte range in
+    /// `text`.
     #[inline]
     pub(super) fn read(&mut self, text: &str, word: &mut String) -> Option<(Kind, Range<usize>)> {
         let first = self.next_letter(text)?;

@@ -127,7 +127,8 @@ impl Catalog {
         self.rows(sql).concat()
     }
 
-    /// The conditions of the one-column foreign keys between `last` and each of `earlier`.
+    /// Suggests join conditions between the relation `last` and each relation in `earlier`. They are derived from
+    /// single-column foreign keys.
     pub(super) fn join_conditions(&mut self, last: &Relation, earlier: &[Relation]) -> Vec<String> {
         let mut conditions = Vec::new();
         for (from, to) in earlier

@@ -11,7 +11,7 @@ pub(super) const AFTER_OPERAND: &str = "from where and or as order group having 
 /// The keywords that may begin an expression.
 pub(super) const BEFORE_OPERAND: &str = "select distinct case when not null true false exists array interval \
     current_date current_timestamp current_user default all any";
-/// Keywords that have only a few possible successors, each with those successors.
+/// Pairs of a keyword and the few words that can follow it, such as `order` and `by`.
 #[rustfmt::skip]
 pub(super) const PAIRS: &[(&str, &str)] = &[
     ("order", "by"), ("group", "by"), ("partition", "by of"), ("primary", "key"), ("foreign", "key"),
@@ -32,7 +32,8 @@ pub(super) const OPERATOR_CLASSES: &str = "vector_cosine_ops vector_l2_ops vecto
     jsonb_path_ops asc desc";
 pub(super) const ENGINES: &str = "document_strict document kv columnar timeseries";
 
-/// The options to offer after `WITH (`, keyed by a word of the statement. The first matching row is used.
+/// The option names that completion offers after `WITH (`. Each entry pairs a keyword with its options. The first entry
+/// whose keyword occurs in the statement is used.
 #[rustfmt::skip]
 pub(super) const OPTIONS: &[(&str, &str)] = &[
     ("copy", "format header delimiter null quote escape encoding force_null force_not_null force_quote"),

@@ -16,7 +16,7 @@ pub(super) enum Token {
     /// A name in any of SQLite's quotes.
     Quoted(String),
     String(String),
-    /// A number, a blob or an operator, as the target writes it.
+    /// A number, a blob literal or an operator, already in the SQL spelling of the target database.
     Other(String),
 }
 
@@ -184,7 +184,8 @@ pub(super) fn difference(tokens: &[Token]) -> Option<String> {
 pub(super) struct Names(HashMap<String, String>);
 
 impl Names {
-    /// Adds a name. As in PostgreSQL it keeps its case only if `definition` has it in quotes.
+    /// Adds a SQLite name to the map, and returns its quoted name in the target. As in PostgreSQL, the name is lowercased
+    /// unless `definition` has it in quotes.
     pub fn add(&mut self, name: &str, definition: &[Token]) -> String {
         let is_quoted = definition.iter().find_map(|token| match token {
             Token::Word(own) if own == name => Some(false),

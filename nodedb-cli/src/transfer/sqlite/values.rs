@@ -49,8 +49,8 @@ const DECLARED: [(&[&str], &[Kind]); 11] = {
     ]
 };
 
-/// Returns the candidate target types for a declared SQLite type, and whether the declaration suggests the first one. The
-/// last candidate can hold every value.
+/// Returns the candidate target types for a column's declared SQLite type, in order of preference. The last candidate can
+/// hold every value. The flag says whether the declared type was recognized.
 pub(super) fn candidates(declared: &str) -> (Vec<Kind>, bool) {
     let declared = declared.to_ascii_uppercase();
     let known = DECLARED

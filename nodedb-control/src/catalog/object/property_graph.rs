@@ -66,7 +66,7 @@ fn element(stored: &Json) -> Option<Element> {
 }
 
 impl Object {
-    /// Returns the view if the object is one, or a property graph's query in the form of a view.
+    /// Returns the object's query as a view definition, if the object is a view or a property graph.
     pub fn stored_query(&self) -> Option<&Arc<View>> {
         self.as_view().or(self.as_graph().map(|graph| &graph.view))
     }

@@ -66,7 +66,7 @@ pub(super) fn encode(own: &UserType, definition: &mut Map<String, Json>) -> &'st
     ""
 }
 
-/// Decodes a stored user-defined type. The types of its parts are not linked to their definitions yet.
+/// Decodes a stored user-defined type. The other types that it refers to are not resolved to their definitions yet.
 pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
     let (id, definition) = (stored.id, stored.definition);
     let body = if let Some(labels) = definition.get("labels") {

@@ -22,12 +22,12 @@ impl Snapshot {
         self
     }
 
-    /// Whether an index, or its counterpart on the table's history, is invalid.
+    /// Whether an index is invalid. For a system-versioned table, the matching index on its history is checked too.
     pub fn is_invalid(&self, index: &Index) -> bool {
         self.invalid_indexes.contains(&index.id) || self.is_invalid_on_history(index)
     }
 
-    /// Whether the counterpart of an index on the table's history is invalid.
+    /// Whether the index that mirrors `index` on a system-versioned table's history is invalid.
     pub fn is_invalid_on_history(&self, index: &Index) -> bool {
         let history = index.properties.history;
         history.is_some_and(|id| self.invalid_indexes.contains(&id))
@@ -47,7 +47,7 @@ impl Snapshot {
         }
     }
 
-    /// The indexes of a table as the binder sees them.
+    /// Returns the indexes of a table for the binder, with the invalid ones marked.
     pub(super) fn indexes_with_state(&self, table: CollectionId) -> Vec<Arc<Index>> {
         let with_state = |index: &Arc<Index>| match self.is_invalid(index) {
             true => Arc::new(Index {

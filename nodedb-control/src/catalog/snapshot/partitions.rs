@@ -8,8 +8,8 @@ use nodedb_types::{Collection, CollectionId};
 
 use super::Snapshot;
 
-/// An index of the partitioned tables and their partitions. It maps each table's first id, which survives a rewrite, to its
-/// current id.
+/// A lookup structure for partitioned tables and their partitions. It maps each table's original id to its current id,
+/// which changes when the table is rewritten.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Trees {
     partitioned: BTreeMap<CollectionId, CollectionId>,
@@ -45,7 +45,7 @@ impl Trees {
 }
 
 impl Snapshot {
-    /// The table that this one is a partition of.
+    /// Returns the partitioned table that `table` is a partition of, if any.
     pub fn parent(&self, table: &Collection) -> Option<&Arc<Collection>> {
         let parent = table.properties.partition.as_ref()?.parent;
         self.collection_by_id(*self.trees.partitioned.get(&parent)?)
@@ -74,8 +74,8 @@ impl Snapshot {
         all
     }
 
-    /// Returns all partition bounds that decide which rows a table accepts: its own, those of its ancestors, and those of
-    /// the siblings of a default partition.
+    /// Returns all partition bounds that decide which rows a table accepts: its own and those of its ancestors. For a
+    /// default partition among these, the bounds of its siblings are included too.
     pub fn deciding_bounds(&self, table: &Collection) -> Vec<Bound<Vec<u8>>> {
         let (mut all, mut table) = (Vec::new(), table);
         while let (Some(parent), Some(bound)) = (self.parent(table), table.bound()) {

@@ -165,7 +165,7 @@ impl Snapshot {
         next
     }
 
-    /// The catalog of an empty database of the same node.
+    /// Creates an empty catalog for `database`. It shares this snapshot's roles and list of databases.
     pub fn empty_beside(&self, database: DatabaseId) -> Snapshot {
         Snapshot {
             database,

@@ -74,8 +74,8 @@ impl Snapshot {
         }
     }
 
-    /// Returns the data type linked to its definition in this snapshot. `None` if it is linked already, or if the snapshot
-    /// has no definition for it.
+    /// Returns a user-defined data type updated to refer to its definition in this snapshot. Returns `None` if it does so
+    /// already, or if the snapshot has no such definition.
     pub fn linked(&self, of: DataType) -> Option<DataType> {
         of.linked(|oid| Some(self.type_by_id(oid::object_of(oid)?)?.declared().data_type))
     }
@@ -89,8 +89,8 @@ impl Snapshot {
         table
     }
 
-    /// Returns a copy of the object whose data types are linked to their definitions in this snapshot. `None` if the object
-    /// is linked already.
+    /// Returns a copy of the object whose user-defined types refer to their definitions in this snapshot. Returns `None` if
+    /// they all do so already.
     pub(super) fn linked_object(&self, object: &Object) -> Option<Object> {
         match object {
             Object::Type(own) => Some(Object::Type(Arc::new(own.linked(|of| self.linked(of))?))),

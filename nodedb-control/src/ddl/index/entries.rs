@@ -41,7 +41,8 @@ pub async fn fill(ddl: &DdlContext, collection: &Collection, index: &Index) -> R
     .await
 }
 
-/// Reads these columns of all rows of a collection, as the change's transaction sees them.
+/// Scans `columns` of all rows of a collection, and calls `each` with every batch. It sees the rows as the schema change's
+/// transaction does.
 pub(in crate::ddl) async fn for_each_batch(
     ddl: &DdlContext,
     collection: CollectionId,

@@ -29,7 +29,7 @@ use sqlparser::ast::{CaseWhen, Expr, Value};
 use super::table::create::refuse;
 use crate::catalog::Snapshot;
 
-/// An index that is to be made.
+/// An index that is about to be created.
 #[derive(Debug)]
 pub struct NewIndex {
     /// The definition of the index. Its id is not allocated yet.
@@ -38,7 +38,7 @@ pub struct NewIndex {
     pub collection: Option<Collection>,
 }
 
-/// Gives the type of an expression over a collection's columns.
+/// A callback that infers the type of a SQL expression over a collection's columns.
 pub type Typed<'a> = &'a dyn Fn(&Collection, &str) -> Result<DataType>;
 
 /// Builds an index definition from a `CREATE INDEX` statement, and checks it against the contract of its index method.
@@ -141,7 +141,8 @@ pub fn index(
     })
 }
 
-/// Fails unless an existing index could be created on this definition of its table.
+/// Checks that an existing index is still valid for `table`, a changed definition of its table. Fails if the index could
+/// not be created on it.
 pub(in crate::ddl) fn check_fits(
     table: &Collection,
     index: &Index,
@@ -204,8 +205,8 @@ fn named_column(collection: &Collection, name: &str) -> Result<usize> {
 /// The name of a hidden column whose indexes were dropped.
 const VACANT: &str = "........vacant........";
 
-/// Returns the position of the hidden column that holds an expression. If there is none, it adds one at a vacant or a new
-/// position, and the caller must then rewrite all rows.
+/// Returns the position of the hidden column that stores an indexed expression, adding the column if there is none. A new
+/// column may reuse a vacant position. After a column is added, the caller must rewrite all rows.
 pub(in crate::ddl) fn computed(
     collection: &mut Collection,
     name: String,
@@ -258,7 +259,7 @@ pub(in crate::ddl) fn bare(mut expression: &Expr) -> &Expr {
     expression
 }
 
-/// An expression as an index's definition shows it.
+/// Formats an expression for an index definition. Anything but a function call is put in parentheses.
 pub(in crate::ddl) fn shown_in_index(expression: &Expr) -> Result<String> {
     match expression {
         Expr::Function(_) => stored_expression(expression),

@@ -13,8 +13,8 @@ use crate::ddl::change::DdlContext;
 use crate::persist::boot;
 use crate::persist::cores::everywhere;
 
-/// Runs `copy` while the hidden collection `target` has placeholders for `indexes`. After a failure they are dropped
-/// with `target`.
+/// Runs `copy` while the hidden collection `target` has an empty placeholder for each of `indexes`. The placeholders make
+/// the cores keep indexed values inline. After a failure they are dropped with `target`.
 pub(in crate::ddl) async fn during(
     ddl: &DdlContext,
     indexes: Vec<&Arc<Index>>,

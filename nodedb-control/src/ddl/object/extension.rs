@@ -117,7 +117,7 @@ fn check_distinct(extension: &Extension, routine: &Routine) -> Result<()> {
     Ok(())
 }
 
-/// Fails with 42723 if an installed extension has a function like this routine.
+/// Fails with 42723 if `routine` clashes with a function of an extension that is installed in the same schema.
 pub(super) fn check_routine(ddl: &DdlContext, routine: &Routine) -> Result<()> {
     ddl.catalog()
         .extensions()

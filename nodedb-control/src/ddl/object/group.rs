@@ -54,7 +54,8 @@ pub async fn run(ddl: &DdlContext, statement: GroupStatement, stop: &mut Stop) -
     Ok(Outcome::Done)
 }
 
-/// Finds a topic or a stream that the role may read, and keeps it from being dropped.
+/// Resolves the topic or change stream that a consumer group reads, and locks it so that it cannot be dropped. The role
+/// must be allowed to read it.
 pub(super) async fn lock_source(
     ddl: &DdlContext,
     source: &GroupSource,

@@ -100,8 +100,9 @@ fn changed_names(ddl: &DdlContext, before: &Snapshot) -> Option<BTreeSet<Relatio
     Some(all)
 }
 
-/// Fails with 2BP01 if the statement has changed the meaning of a name in a function body that a check, a generated column
-/// or an index inlines. `before` is the catalog at the start of the statement.
+/// Fails with 2BP01 if the statement has changed what a name refers to in the body of an inlined function. This covers
+/// functions that are inlined into a check, a generated column or an index. `before` is the catalog at the start of the
+/// statement.
 pub(super) fn refuse_broken(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
     let now = ddl.catalog();
     let mut routines: Vec<_> = now

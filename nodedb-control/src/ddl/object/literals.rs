@@ -12,9 +12,11 @@ use crate::ddl::change::DdlContext;
 use crate::ddl::locks;
 use crate::ddl::stop::Stop;
 
-/// Locks the objects that the statement's new literals name, as in `'t'::regclass`. Fails with 0A000 if the statement has
-/// taken away a name that a stored literal uses, or if a new literal names a role or a temporary object. `before` is the
-/// catalog at the start of the statement.
+/// Locks the objects that new definitions name in literals such as `'t'::regclass`. `before` is the catalog at the start of
+/// the statement.
+///
+/// Fails with 0A000 if a stored literal no longer resolves after the statement, or if a new literal names a role or a
+/// temporary object.
 pub(super) async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
     let now = ddl.catalog();
     let all = references(&now);

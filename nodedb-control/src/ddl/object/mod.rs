@@ -25,8 +25,8 @@ use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, system};
 use crate::persist::{boot, store};
 
-/// Locks the types, routines and extensions that the new definitions of a statement use. `before`: the catalog at its
-/// start. Ends the attempt if one of them has changed since.
+/// Locks the types, routines and extensions that a statement's new definitions use. `before` is the catalog at the start of
+/// the statement. If one of the objects has changed since then, the attempt ends and the statement runs again.
 pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
     called::refuse_temporary(ddl)?;
     inlined::refuse_broken(ddl, before)?;
@@ -92,8 +92,8 @@ pub(super) async fn delete(ddl: &DdlContext, kind: Kind, name: &RelationName) ->
     }
 }
 
-/// Returns the objects that a role owns among the kinds without privileges, such as extensions and schedules. `ddl::grant`
-/// handles the other kinds.
+/// Returns a role's objects of the kinds that have an owner but no privileges, such as extensions and schedules.
+/// `ddl::grant` handles the other kinds.
 pub(super) fn owned_without_privileges(catalog: &Snapshot, role: RoleId) -> Vec<Address> {
     let extensions = catalog
         .extensions()

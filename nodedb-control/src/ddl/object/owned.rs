@@ -17,8 +17,8 @@ use crate::persist::store;
 
 const KINDS: [Kind; 4] = [Kind::Schedule, Kind::Group, Kind::Webhook, Kind::Graph];
 
-/// Returns the `sys.names` key that reserves an object's name. No relation can have this key. The row only orders
-/// concurrent transactions, so startup may delete it.
+/// Returns the `sys.names` key that reserves an object's name. No relation can have this key. The row exists only to
+/// serialize transactions that want the same name, so startup may delete it.
 pub(super) fn name_key(ddl: &DdlContext, kind: Kind, name: &RelationName) -> Value {
     ddl.name_key(&format!("{}\0\0{}", name.spelling(), kind.name()))
 }
@@ -84,8 +84,8 @@ pub(super) async fn lock_own(
     Ok(locked)
 }
 
-/// Locks an object for `DROP`. The role must own the object, or the topic or stream that the object reads, since a reader
-/// would otherwise keep its source from being dropped. `None` if the object does not exist.
+/// Locks an object for `DROP`, and returns `None` if it does not exist. The role must own either the object or the topic or
+/// stream that it reads. That way, a reader cannot keep an owner from dropping a topic or stream.
 pub(in crate::ddl) async fn lock_to_drop(
     ddl: &DdlContext,
     kind: Kind,
@@ -136,7 +136,7 @@ pub(crate) fn check_member(ddl: &DdlContext, of: &Role) -> Result<()> {
     Err(Failure::new(SqlState::InsufficientPrivilege, message))
 }
 
-/// Gives a locked object to another role.
+/// Changes the owner of a locked object to the role `to`.
 pub(super) async fn give(
     ddl: &DdlContext,
     mut object: Object,
@@ -183,7 +183,7 @@ pub(super) async fn reassign(
     Ok(())
 }
 
-/// Deletes a locked object with its rows in the collection `state`.
+/// Deletes a locked object, and the rows that hold its state in the system collection `state`.
 pub(super) async fn delete(
     ddl: &DdlContext,
     kind: Kind,

@@ -196,7 +196,7 @@ fn check_no_materialized_cycle(ddl: &DdlContext, new: &Routine) -> Result<()> {
     Ok(())
 }
 
-/// The routines whose unquoted bodies name a table, and are no longer valid.
+/// Returns the routines that use `table` in a SQL-standard (unquoted) body and are no longer valid.
 pub(in crate::ddl) fn broken_over(ddl: &DdlContext, table: &RelationName) -> Vec<Address> {
     let catalog = ddl.catalog();
     let all = catalog.all_routines();
@@ -446,8 +446,8 @@ async fn drop_all(
     Ok(Outcome::noted(notices))
 }
 
-/// The routine that a statement names. Fails with 42883 if there is none, 42725 if there are several, and 42809 if it is
-/// of the other kind.
+/// Finds the function or procedure that `signature` names. Fails with 42883 if there is none, and with 42725 if there are
+/// several. Fails with 42809 if it finds a procedure instead of a function, or the reverse.
 pub fn find(ddl: &DdlContext, signature: &Signature) -> Result<Arc<Routine>> {
     let (catalog, (schema, name)) = (ddl.catalog(), name::relation(&signature.name)?);
     let mut found = catalog.routines_called(schema.as_deref(), &name)?;

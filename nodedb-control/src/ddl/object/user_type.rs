@@ -69,7 +69,8 @@ fn wrong_kind(own: &RelationName, wanted: &str) -> Failure {
     Failure::new(SqlState::WrongObjectType, format!("{own} is not {wanted}"))
 }
 
-/// Locks the type that a statement names. `may` checks the role's rights, before and after the wait.
+/// Finds and locks the type that a statement names. `may` checks the role's privileges, both before and after waiting for
+/// the lock.
 pub async fn find_and_lock(
     ddl: &DdlContext,
     written: &ObjectName,
@@ -428,8 +429,8 @@ fn check_nesting(catalog: &Snapshot, own: &UserType, added: DataType) -> Result<
     }
 }
 
-/// Deletes an attribute of a locked composite type or a constraint of a locked domain, because a type that it needs is
-/// dropped. Returns notices about the views that go with the attribute.
+/// Deletes an attribute of a locked composite type, or a constraint of a locked domain. It is called when a type that this
+/// part depends on is dropped. Returns notices about the views that are dropped with the attribute.
 pub async fn delete_part(
     ddl: &DdlContext,
     of: &RelationName,

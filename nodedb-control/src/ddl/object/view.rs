@@ -324,7 +324,7 @@ fn all_reads(catalog: &Snapshot, view: &View) -> Vec<RelationName> {
     all
 }
 
-/// The node of a view, a materialized view or a property graph in the dependency graph.
+/// Returns the address that identifies a view, a materialized view or a property graph in the dependency graph.
 pub(super) fn address(ddl: &DdlContext, view: &View) -> Address {
     let catalog = ddl.catalog();
     match catalog.collection(&view.name) {
@@ -344,7 +344,8 @@ pub enum Altering {
     Other,
 }
 
-/// Checks the views of a table that has just changed.
+/// Checks that the views on a just-altered table keep their types and their meaning. A broken view fails the statement,
+/// unless a drop with `CASCADE` removes it. Returns notices about the dropped views.
 pub async fn revalidate(
     ddl: &DdlContext,
     meanings: &Readers,

@@ -54,7 +54,8 @@ pub async fn alter(
     alter_if(ddl, table, operation, &owns, stop).await
 }
 
-/// Alters a table if the caller's privilege check `may` succeeds. A cascade, for example, needs no privilege on the table.
+/// Runs one `ALTER TABLE` operation, with `may` as the privilege check. The caller supplies the check because a cascade,
+/// for example, needs no privilege on the table.
 pub(in crate::ddl) async fn alter_if(
     ddl: &DdlContext,
     table: &RelationName,
@@ -132,8 +133,8 @@ pub(in crate::ddl) async fn alter_if(
     Ok(Outcome::noted(notices))
 }
 
-/// Fails if a change of a table has made an unquoted function body invalid. With `CASCADE` it drops the function instead.
-/// `before` lists the functions that were invalid already.
+/// Fails if a change of a table has broken a function with a SQL-standard (unquoted) body. With `CASCADE` it drops the
+/// function instead. `before` lists the functions that were invalid already.
 pub(in crate::ddl) async fn revalidate_bodies(
     ddl: &DdlContext,
     table: &RelationName,
@@ -392,8 +393,8 @@ impl DdlContext {
             .await
     }
 
-    /// Calls `bind` with the context in which definitions are checked. It resolves every name but reads no file, and
-    /// nothing that is bound in it may be run.
+    /// Calls `bind` with a binder context for validating definitions. The context resolves every name but reads no file.
+    /// Nothing that is bound in this context may be executed.
     pub(crate) fn bind<T>(&self, bind: impl FnOnce(&BindContext<'_>) -> Result<T>) -> Result<T> {
         self.bind_with(Authority::of_node(), None, bind)
     }
@@ -446,7 +447,7 @@ impl DdlContext {
         nodedb_types::budget::scope(|| bind(&context))
     }
 
-    /// Binds the expressions of a changed definition.
+    /// Validates the expressions in a changed table definition by binding them.
     pub(crate) fn check_definitions(&self, changed: &Collection) -> Result<()> {
         let (changed, catalog) = (Arc::new(changed.clone()), self.catalog());
         let before = catalog.collection(&changed.name).map(|own| &**own);
@@ -665,7 +666,7 @@ async fn validate(ddl: &DdlContext, table: &Collection, name: &str) -> Result<Ou
     ddl.replace(changed).await.map(|()| Outcome::Done)
 }
 
-/// The query for a row that violates a check constraint.
+/// Builds a query that finds a row which violates a check constraint.
 pub fn first_violation(of: &Collection, check: &Check) -> Result<Sql> {
     let (from, condition) = (Sql::relation(&of.name), Sql::stored(&check.condition)?);
     Ok(sql!(
@@ -745,8 +746,8 @@ pub(super) async fn enforce(
     ddl.replace(changed).await
 }
 
-/// Builds the `FROM … WHERE …` clauses that select the rows of `of` which violate a foreign key. `from` is the `FROM` item
-/// for these rows, and must have the name of their collection.
+/// Builds the `FROM … WHERE …` clauses that select the rows of the table `of` which violate a foreign key. `from` is the
+/// `FROM` item that supplies the rows, and must be named like that table.
 pub(super) fn orphans(of: &Collection, from: &Sql, reference: &Reference, to: &Collection) -> Sql {
     // The table may refer to itself.
     let parent = Sql::name(if &*of.name == "parent" {
@@ -828,7 +829,7 @@ pub async fn first_orphan(
     run_as.first_row(context, &query).await
 }
 
-/// The foreign keys to a table for which `is_meant` holds.
+/// Returns the foreign keys that reference the table `to` and satisfy the predicate `is_meant`.
 pub(super) fn foreign_keys_to(
     ddl: &DdlContext,
     to: &Collection,

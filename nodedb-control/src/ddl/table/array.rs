@@ -24,7 +24,7 @@ use crate::catalog::Snapshot;
 
 pub(super) const OPTIONS: &[&str] = &[BOUNDS, DENSE, DIMENSIONS, TILE_EXTENTS, TILE_INDEX];
 
-/// Checks the shape of a new array and adds the column of its tiles.
+/// Validates the dimensions and options of a new array table, and adds the hidden column that identifies each cell's tile.
 pub(super) fn complete(array: &mut Collection) -> Result<()> {
     if let Some(same) = array.options.windows(2).find(|two| two[0].0 == two[1].0) {
         let message = format!("parameter \"{}\" specified more than once", same[0].0);

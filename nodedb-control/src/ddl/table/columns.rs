@@ -44,7 +44,8 @@ pub fn refuse_document(collection: &Collection, name: &str) -> Result<()> {
     }
 }
 
-/// Fails with 42701 if a document of the collection or of its history has a field of this name, which a column would hide.
+/// Fails with 42701 if a document in the collection or in its history has a field called `name`. A column with that name
+/// would hide the field.
 pub async fn refuse_field(ddl: &DdlContext, collection: &Collection, name: &str) -> Result<()> {
     if collection.document().is_none() || collection.column(name).is_some() {
         return Ok(());
@@ -76,8 +77,8 @@ pub fn require(collection: &Collection, name: &str) -> Result<usize> {
     })
 }
 
-/// Builds the condition that finds the rows which violate `NOT NULL` on a column. It avoids `IS NULL` for composite values,
-/// where that also holds if all fields are NULL.
+/// Builds the condition that finds the rows which violate `NOT NULL` on a column. For a composite column it avoids `IS
+/// NULL`, which is also true for a value whose fields are all NULL.
 pub(super) fn violates_not_null(column: &Column) -> Sql {
     match column.data_type {
         DataType::Record(_) => sql!("num_nulls({}) = 1", Sql::name(&column.name)),

@@ -17,8 +17,8 @@ use sqlparser::ast::Ident;
 use crate::catalog::Snapshot;
 
 /// Builds the unique indexes and foreign keys that these constraints add to a collection. The ids of the indexes and their
-/// entries are not allocated yet. A self-referencing foreign key uses the collection's present id, although a new
-/// collection gets its final id later.
+/// entries are not allocated yet. A self-referencing foreign key uses the collection's current id, which is only
+/// provisional for a new collection.
 pub fn constraints<'a>(
     constraints: impl Iterator<Item = &'a Constraint>,
     collection: &Collection,

@@ -23,7 +23,7 @@ use crate::ddl::object::user_type;
 use crate::ddl::stop::Stop;
 use crate::write::exclusion;
 
-/// Fails unless the indexes and constraints of a table work with its changed columns.
+/// Fails if the column changes from `old` to `changed` would break an index or a constraint of the table.
 pub(super) fn check(ddl: &DdlContext, old: &Collection, changed: &Collection) -> Result<()> {
     if old.columns == changed.columns {
         return Ok(());
@@ -83,9 +83,9 @@ fn has_derived(table: &Collection) -> bool {
     table.columns.iter().any(|column| column.is_generated)
 }
 
-/// Runs `change`, which redefines a locked routine. Then it rewrites the tables whose stored values the routine now
-/// computes differently, and validates the rows against the checks and domains that call it. The role must own these
-/// tables, because an error can show their rows.
+/// Runs `change`, which redefines a locked routine, and then updates what depends on the routine. It rewrites the tables
+/// whose stored values would now differ, and revalidates the checks and domains that call the routine. The role must own
+/// the affected tables, because an error can show their rows.
 pub(in crate::ddl) async fn recomputing(
     ddl: &DdlContext,
     routine: &Routine,
@@ -180,8 +180,9 @@ async fn recompute(
     Ok(())
 }
 
-/// Fails with 0A000 if a stored value would change when a composite type gains or loses an attribute. `dropped` has the
-/// positions of the lost attributes. `before` is a catalog in which the type has its old attributes.
+/// Fails with 0A000 if adding or dropping an attribute of a composite type would change a stored value, such as a generated
+/// column. `dropped` has the positions of the dropped attributes. `before` is a catalog in which the type has its old
+/// attributes.
 pub(in crate::ddl) fn refuse_other_fields(
     ddl: &DdlContext,
     before: &Arc<Snapshot>,

@@ -170,7 +170,8 @@ pub(super) fn dependents(table: &Collection, at: usize) -> impl Iterator<Item = 
         .map(|own| address(table, own))
 }
 
-/// Fails with 0A000 if an embedding names a column whose type is about to change. A rewrite could change its texts.
+/// Fails with 0A000 if the column at `at`, whose type is about to change, is the text or the vector column of an embedding.
+/// Rewriting the table could change the embedded texts.
 pub(super) fn refuse_new_type(table: &Collection, at: usize) -> Result<()> {
     let mut all = table.properties.embeddings.iter();
     let Some(own) = all.find(|own| [own.column, own.source].contains(&at)) else {

@@ -55,8 +55,8 @@ pub async fn add_declared(
     publish(ddl, changed, stop).await
 }
 
-/// Runs `ADD SYSTEM VERSIONING`. The versions of existing rows begin now, unless `source` is given. It names a table with
-/// earlier versions, and optionally the time since which they are complete.
+/// Runs `ADD SYSTEM VERSIONING`. By default, the history of existing rows starts now. `source` can name a table with
+/// earlier row versions to import, and optionally the time from which that history is complete.
 pub async fn add(
     ddl: &DdlContext,
     table: &Collection,
@@ -321,7 +321,7 @@ async fn publish(ddl: &DdlContext, table: Collection, stop: &mut Stop) -> Result
     ddl.replace(table).await
 }
 
-/// Creates an empty history on the cores.
+/// Creates the empty history collection of a system-versioned table on the cores.
 pub(in crate::ddl) async fn create(ddl: &DdlContext, history: &Collection) -> Result<()> {
     ddl.note(Change::MakeHidden(history.id));
     everywhere(
@@ -413,7 +413,8 @@ pub(super) async fn rewrite(
     })
 }
 
-/// Fails with 23505 if a new type of a key column has merged rows that existed at the same time.
+/// Fails with 23505 if, after a key column's type has changed, two rows in the table's history have the same key at the
+/// same time.
 pub(super) async fn check_keys(ddl: &DdlContext, table: &Collection) -> Result<()> {
     let key = Sql::list(
         table
@@ -439,8 +440,8 @@ pub(super) async fn check_keys(ddl: &DdlContext, table: &Collection) -> Result<(
         .with_hint("DELETE HISTORY erases old versions."))
 }
 
-/// Writes the copied row versions that this transaction has created, and returns the remaining rows. These versions need
-/// the transaction's commit timestamp, so they cannot be written in a separate commit.
+/// Writes those of `rows` that are row versions from the current transaction, and returns the rest. These versions need the
+/// transaction's commit timestamp, so a table rewrite cannot copy them in a separate commit.
 pub(super) async fn write_pending(
     context: &StatementContext,
     to: &Collection,
@@ -460,7 +461,7 @@ pub(super) async fn write_pending(
     Ok(committed)
 }
 
-/// `DROP SYSTEM VERSIONING`, which erases the history.
+/// Runs `DROP SYSTEM VERSIONING`, which erases the table's history.
 pub async fn remove(ddl: &DdlContext, table: &Collection) -> Result<()> {
     let mut changed = table.clone();
     let versioning = changed
@@ -551,7 +552,8 @@ pub(super) fn check(table: &Collection) -> Result<()> {
     }
 }
 
-/// Fails with 0A000 if a rewrite would give a row and its current version different values.
+/// Fails with 0A000 if a rewrite would fill a column of a system-versioned table from a volatile expression. A row and its
+/// copy in the history would get different values.
 pub(super) fn refuse_volatile(table: &Collection, is_volatile: bool) -> Result<()> {
     match is_volatile && table.properties.versioning.is_some() {
         false => Ok(()),

@@ -37,13 +37,14 @@ const FREEZE_MARGIN_US: i64 = 1_000_000;
 /// The state that the consumer of an incremental view stores with its position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct State {
-    /// The [`Analysis::meaning`] with which the view's rows were computed, or [`State::UNPOPULATED`] or
-    /// [`State::OUTDATED`].
+    /// The query fingerprint ([`Analysis::meaning`]) with which the view's rows were computed. It can also be
+    /// [`State::UNPOPULATED`] or [`State::OUTDATED`].
     pub meaning: i64,
-    /// The time up to which retention may have deleted source rows, in microseconds. It stays valid even if the retention
-    /// is extended.
+    /// The time in microseconds up to which retention may have deleted rows of the view's source table. Extending the
+    /// retention does not move this time back.
     pub deleted_before_us: i64,
-    /// The number of changes that were ignored because their time bucket was frozen already.
+    /// The number of source changes that the view ignored because their time bucket was frozen (older than the source's
+    /// retention).
     pub dropped: i64,
 }
 
@@ -73,12 +74,12 @@ impl State {
     }
 }
 
-/// A view's query as its consumer binds it.
+/// The bound query of an incremental view, with what its consumer needs to maintain the view.
 pub struct Analysis {
     pub query: Incremental,
     /// A non-negative fingerprint of the query. It changes when the same source rows could give a different result.
     pub meaning: i64,
-    /// The column that buckets the time of a time series.
+    /// The view column that holds the time, or the time bucket, of a source time series, if there is one.
     pub bucket: Option<Bucket>,
 }
 
@@ -110,8 +111,8 @@ impl Analysis {
         })
     }
 
-    /// Returns the cutoff time in microseconds: buckets that begin before it are frozen. `None` if no bucket is frozen.
-    /// Call it after taking the snapshot, or just before.
+    /// Returns the time in microseconds before which the view's time buckets are frozen: a bucket that begins earlier is no
+    /// longer updated. `None` if no bucket is frozen. Call it after taking the snapshot, or just before.
     pub fn frozen_before_us(&self, worker: &Worker, state: State) -> Result<Option<i64>> {
         let Some(bucket) = &self.bucket else {
             return Ok(None);
@@ -121,7 +122,8 @@ impl Analysis {
         Ok(Some(before).filter(|before| *before > i64::MIN))
     }
 
-    /// Builds the SQL condition that selects the view's rows in frozen buckets. The condition is never NULL.
+    /// Builds the SQL condition that selects the view's rows in frozen time buckets, which are no longer updated. The
+    /// condition is never NULL.
     pub fn frozen(&self, view: &Collection, before_us: Option<i64>) -> Sql {
         let (Some(bucket), Some(before_us)) = (&self.bucket, before_us) else {
             return sql!("false");
@@ -213,8 +215,8 @@ pub(super) fn may_have_written(
 /// Creates the consumer of a new incremental view, and returns its id. It locks the source tables, so the role needs the
 /// `TRIGGER` privilege on them.
 ///
-/// `is_restored` is true when a dump creates the view. A changed function or table may have stopped the view's maintenance
-/// before the dump. The view is then created anyway, and its consumer reports the cause (C1).
+/// `is_restored` is true when the view is loaded from a dump. Such a view is created even if a changed function or table
+/// prevents its maintenance, and its consumer reports the cause (C1).
 pub(super) async fn create_consumer(
     ddl: &DdlContext,
     view: &Collection,
@@ -264,9 +266,9 @@ async fn state(ddl: &DdlContext, id: CollectionId) -> Result<State> {
     Ok(State::of(&row.unwrap_or_default().position))
 }
 
-/// Keeps the frozen buckets of incremental views frozen when the options of a locked time series change. The views'
-/// consumers may not have seen the rows that the old retention deleted. Fails with 2BP01 if frozen buckets would lose their
-/// time column.
+/// Records the old retention cutoff in the incremental views of a locked time series whose options change. Time buckets
+/// before the cutoff stay frozen (no longer updated), because the views may have missed rows that retention deleted. Fails
+/// with 2BP01 if the time column changes while a view has frozen buckets.
 pub(super) async fn keep_frozen(
     ddl: &DdlContext,
     old: &Collection,
@@ -318,8 +320,8 @@ fn expired_before_us(worker: &Worker, table: &Collection) -> Result<i64> {
 /// Repositions the consumer of an incremental view that is about to be filled or emptied. It does nothing for other
 /// materialized views.
 ///
-/// `has_written` is true if the fill may see rows that the transaction changes again before it commits. Such row versions
-/// produce no events.
+/// Set `has_written` if filling the view may read uncommitted rows that the transaction changes again. Such row versions
+/// produce no events, so the view is marked for recomputation.
 pub(super) async fn restart(ddl: &DdlContext, view: &Collection, has_written: bool) -> Result<()> {
     let (Some(id), Some(materialized)) = (view.consumer(), &view.materialized) else {
         return Ok(());

@@ -23,7 +23,7 @@ use sqlparser::ast::{Expr, Ident};
 use crate::catalog::Snapshot;
 use crate::ddl::change::DdlContext;
 
-/// A `CREATE TABLE` without LIKE, and the indexes that are to be made for it.
+/// A `CREATE TABLE` with its `LIKE` clauses expanded, and the indexes to create on the new table.
 pub struct Expanded {
     pub table: CreateTable,
     /// The indexes to create on the new table, each with its comments.

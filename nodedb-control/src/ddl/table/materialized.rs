@@ -111,8 +111,8 @@ fn collection_of(
     })
 }
 
-/// Returns a private copy of the catalog in which a materialized view's query is a plain view, and the name of that plain
-/// view.
+/// Makes a materialized view's query readable as a plain view. Returns a private copy of the catalog that contains this
+/// plain view, and the plain view's name.
 pub(crate) fn with_query(catalog: &Snapshot, of: &Collection) -> Result<(Snapshot, Sql)> {
     let query = View {
         name: of.name.beside(QUERY),
@@ -128,7 +128,8 @@ pub(crate) fn with_query(catalog: &Snapshot, of: &Collection) -> Result<(Snapsho
 }
 
 /// Runs a materialized view's query, writes the rows to `new`, and returns their number. `new` has the view's definition,
-/// and no other session sees it yet. The frozen buckets of an incremental view are copied, not recomputed.
+/// and no other session sees it yet. For an incremental view, frozen time buckets (those older than the source's retention)
+/// are copied, not recomputed.
 pub(super) async fn fill(ddl: &DdlContext, new: &Collection, report: impl Fn(u64)) -> Result<u64> {
     let old = ddl.catalog().collection(&new.name).cloned();
     let kept = match old.filter(|old| old.id != new.id) {

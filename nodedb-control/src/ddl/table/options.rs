@@ -37,7 +37,7 @@ pub struct Given {
     pub engine: Option<Engine>,
     /// The option `history_retention`, if the list has it. It is `Some(None)` for `RESET`.
     pub history_retention: Option<Option<String>>,
-    /// The engine is `array`, whose tables are columnar.
+    /// Whether the options select the `array` engine, whose tables are stored as columnar.
     pub is_array: bool,
     /// The engine-specific options with their values, sorted by name. Options that `RESET` names are not included.
     pub of_engine: Vec<(String, String)>,

@@ -53,7 +53,7 @@ fn resolve(table: &Collection, written: &table::Period) -> Result<Period> {
     Ok(period)
 }
 
-/// `ADD PERIOD`. Fails with 23514 if a row has a NULL in the period, or does not start before it ends.
+/// Runs `ADD PERIOD`. Fails with 23514 if a row has a NULL in a period column, or if a row's start is not before its end.
 pub async fn add(ddl: &DdlContext, table: &Collection, written: &table::Period) -> Result<()> {
     create::refuse(table.properties.period.is_some(), "a second period")?;
     let (catalog, period, mut changed) = (ddl.catalog(), resolve(table, written)?, table.clone());
@@ -78,7 +78,7 @@ pub async fn add(ddl: &DdlContext, table: &Collection, written: &table::Period) 
     ddl.replace(changed).await
 }
 
-/// `DROP PERIOD`. Its columns and the constraints over them stay.
+/// Runs `DROP PERIOD`. The period's columns and the constraints on them are kept.
 pub async fn remove(ddl: &DdlContext, table: &Collection, name: &str) -> Result<()> {
     let mut changed = table.clone();
     if changed
@@ -97,7 +97,8 @@ pub async fn remove(ddl: &DdlContext, table: &Collection, name: &str) -> Result<
     ddl.replace(changed).await
 }
 
-/// Fails unless a changed table still has what its period needs.
+/// Fails if a changed table definition breaks the table's period (`PERIOD FOR`), for example by removing its check
+/// constraint or a `NOT NULL`.
 pub(super) fn check(table: &Collection) -> Result<()> {
     let Some(period) = &table.properties.period else {
         return Ok(());

@@ -86,7 +86,7 @@ pub(in crate::ddl) fn set(
     Ok(())
 }
 
-/// `SET LOGGED`, `REPLICA IDENTITY` or `CLUSTER ON` of a locked table.
+/// Runs `SET LOGGED`, `REPLICA IDENTITY` or `CLUSTER ON` on a locked table.
 pub(super) async fn alter(
     ddl: &DdlContext,
     table: &Collection,
@@ -157,7 +157,7 @@ pub(super) fn rename_index(table: &mut Collection, old: &str, new: Option<&str>)
     }
 }
 
-/// `ALTER INDEX`, or `ALTER TABLE` with the name of an index.
+/// Runs `ALTER INDEX`, or an `ALTER TABLE` that names an index.
 pub async fn alter_index(
     ddl: &DdlContext,
     name: &RelationName,

@@ -97,7 +97,8 @@ impl Readers {
         })
     }
 
-    /// Whether a view still binds, but with another meaning, here or after a dump is loaded.
+    /// Whether a view still binds after the table change, but its names now resolve differently. Also true if they would
+    /// resolve differently once the view is recreated from a dump.
     pub fn is_view_changed(&self, ddl: &DdlContext, view: &Arc<View>) -> bool {
         let before = self.views.iter().find(|(id, _)| *id == view.id);
         let both = before.zip(of_view(ddl, view));
@@ -106,7 +107,7 @@ impl Readers {
             || self.resolved_views.contains(&view.id) && is_shadowed() == Ok(true)
     }
 
-    /// The policies that still bind, but with another meaning.
+    /// Returns the row policies that still bind after the table change, but whose names now resolve differently.
     pub fn changed_policies(&self, ddl: &DdlContext) -> Vec<PolicyName> {
         let catalog = ddl.catalog();
         let changed = |(id @ (table, name), before): &(PolicyName, Vec<Resolution>)| {

@@ -226,7 +226,8 @@ pub async fn table(
     Ok(Outcome::Done)
 }
 
-/// Renames a view or a sequence in the views and policies that read it. `store` must rename the relation itself.
+/// Updates the views and policies that read a view or a sequence which is being renamed. The callback `store` must rename
+/// the relation itself.
 pub async fn with_readers(
     ddl: &DdlContext,
     rename: &Rename,
@@ -252,7 +253,7 @@ pub async fn with_readers(
     Ok(())
 }
 
-/// `ALTER SEQUENCE` with an operation of `ALTER TABLE`.
+/// Runs a form of `ALTER SEQUENCE` that `ALTER TABLE` also has, such as `RENAME TO` or `SET SCHEMA`.
 pub async fn alter_sequence(
     ddl: &DdlContext,
     name: &RelationName,

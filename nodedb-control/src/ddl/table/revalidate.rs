@@ -86,8 +86,8 @@ async fn test_as_author(
     Ok(())
 }
 
-/// Validates the constraints that can depend on the labels or the attributes of a locked type. The role need not own
-/// the tables, so an error shows none of their values.
+/// Revalidates the table constraints that can depend on a locked type's enum labels or attributes, after the type has
+/// changed. The role need not own the tables, so an error shows no row values.
 pub(in crate::ddl) async fn after_type_change(
     ddl: &DdlContext,
     changed: &UserType,

@@ -359,7 +359,7 @@ pub async fn create_as(
     Ok((made, stop.unless(copied).await??))
 }
 
-/// The `INSERT` of a query's rows into a table.
+/// Builds an `INSERT` statement that writes the rows of `query` into `table`.
 pub fn insert_of(table: &RelationName, query: Box<ast::Query>) -> Result<ast::Statement> {
     let mut insert = sql!("INSERT INTO {} SELECT 1", Sql::relation(table)).tree()?;
     if let ast::Statement::Insert(insert) = &mut insert
@@ -371,8 +371,8 @@ pub fn insert_of(table: &RelationName, query: Box<ast::Query>) -> Result<ast::St
     Ok(insert)
 }
 
-/// Fails with 0A000 if the transaction keeps one snapshot for all its statements. It would not see the rows that a rewrite
-/// writes in separate commits.
+/// Fails with 0A000 if the transaction uses one snapshot for all its statements. Such a transaction would not see the rows
+/// that a table rewrite writes in separate commits.
 pub(super) fn check_snapshot(ddl: &DdlContext) -> Result<()> {
     match ddl.command.transaction_ref.keeps_snapshot {
         false => Ok(()),
@@ -493,7 +493,7 @@ pub fn truncated(
     tables.iter().map(name).collect()
 }
 
-/// Locks the tables that a `TRUNCATE` empties. Returns them, and a notice for each that it cascades to.
+/// Locks the tables that a `TRUNCATE` empties. Returns their ids, and a notice for each table that `CASCADE` has added.
 pub async fn lock_to_truncate(
     ddl: &DdlContext,
     names: &[RelationName],

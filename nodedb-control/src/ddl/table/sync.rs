@@ -82,8 +82,8 @@ pub(super) fn configure(table: &mut Collection, given: &[(String, Option<String>
     Ok(())
 }
 
-/// Marks a table's foreign keys as `NOT VALID` if they lead from or to a subscribed table. Pulled rows are not checked
-/// against them, so neither the planner nor the load of a dump may rely on them (C1).
+/// Marks a table's foreign keys as `NOT VALID` if the referencing or the referenced table is subscribed. Rows that sync
+/// pulls are not checked against foreign keys, so neither the planner nor the load of a dump may rely on these keys (C1).
 pub(in crate::ddl) fn invalidate_references(table: &mut Collection, catalog: &Snapshot) {
     let is_replica = |table: &Collection| table.properties.subscribed.is_some();
     let is_from_replica = is_replica(table);
@@ -93,8 +93,8 @@ pub(in crate::ddl) fn invalidate_references(table: &mut Collection, catalog: &Sn
     }
 }
 
-/// Fails if a synced or subscribed table has a definition that sync does not support, and removes dropped columns from its
-/// sync counters. `epoch` supplies a new sync epoch if the table needs one.
+/// Checks the definition of a synced or subscribed table, and fails if sync does not support it. It also removes dropped
+/// columns from the option `sync_counters`. `epoch` supplies a new sync epoch if the table needs one.
 pub(in crate::ddl) fn fit(table: &mut Collection, epoch: impl FnOnce() -> u64) -> Result<()> {
     if !table.properties.takes_part_in_sync() {
         return Ok(());
@@ -187,8 +187,8 @@ pub(super) fn refuse_subscribed(table: &Collection, what: &str) -> Result<()> {
     }
 }
 
-/// Adjusts the sync properties in `new` for a table rewrite. The sync stamps stay valid only if the table keeps its rows
-/// and their keys.
+/// Adjusts the sync properties in `new` for a table rewrite. The rows' stamps (their merge metadata) stay valid only if the
+/// table keeps its rows and their keys.
 pub(super) fn rewrite(old: &Collection, new: &mut Collection, keeps_rows: bool) -> Result<()> {
     let key = |table: &Collection| {
         Vec::from_iter(

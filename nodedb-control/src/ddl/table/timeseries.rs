@@ -26,7 +26,7 @@ fn option<'c>(collection: &'c Collection, name: &str) -> Option<&'c str> {
         .map(|(_, value)| &**value)
 }
 
-/// The position of the column with the time of a row.
+/// Returns the position of a time series' time column, if it has one.
 pub fn time_column(collection: &Collection) -> Option<usize> {
     option(collection, TIME_COLUMN).and_then(|name| collection.column(name))
 }
@@ -36,7 +36,7 @@ pub fn retention(collection: &Collection) -> Result<Option<Interval>> {
     interval(collection, RETENTION)
 }
 
-/// The length of a period, if rows are deleted by periods.
+/// Returns the option `period` of a time series: the time span whose rows expire together. `None` if it is not set.
 pub fn period(collection: &Collection) -> Result<Option<Interval>> {
     match interval(collection, PERIOD)? {
         Some(period) if period.months != 0 && (period.days != 0 || period.micros != 0) => {
@@ -69,8 +69,7 @@ fn interval(collection: &Collection, name: &str) -> Result<Option<Interval>> {
     }
 }
 
-/// Adds a column for the insert time to a new time series that has a retention or a period, unless its options name a time
-/// column.
+/// Adds an insert-time column to a new time series that sets `retention` or `period` but names no time column.
 pub fn complete(collection: &mut Collection) -> Result<()> {
     let is_aged = option(collection, RETENTION)
         .or(option(collection, PERIOD))

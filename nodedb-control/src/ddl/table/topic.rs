@@ -183,7 +183,7 @@ pub(super) fn check_operation(of: &Collection, operation: &Operation) -> Result<
     }
 }
 
-/// `SET (…)` or `RESET (…)` of a locked topic.
+/// Runs `SET (…)` or `RESET (…)` on a locked topic.
 pub(super) async fn change_options(
     ddl: &DdlContext,
     topic: &Collection,

@@ -78,7 +78,8 @@ impl Owner {
     }
 }
 
-/// See [`Owner::within`].
+/// A guard that records a transaction as the current one of an advisory lock owner until it is dropped. See
+/// [`Owner::within`].
 pub struct WithinTxn(Arc<Owner>);
 
 impl Drop for WithinTxn {
@@ -214,7 +215,7 @@ impl Advisory {
         all
     }
 
-    /// The edges of the wait-for graph.
+    /// Returns the edges that advisory locks add to the wait-for graph.
     pub fn waits(&self) -> Vec<LockWait> {
         let all = self.lock();
         let mut waits = Vec::new();

@@ -37,7 +37,7 @@ struct All {
 #[derive(Default)]
 pub struct TableLocks(Mutex<All>);
 
-/// A wait for the release of a lock.
+/// A handle for waiting until a conflicting table lock is released.
 pub(crate) struct Waiting<'a> {
     relations: &'a TableLocks,
     /// Of the waits for single transactions.
@@ -186,7 +186,7 @@ impl TableLocks {
         found
     }
 
-    /// The edges of the wait-for graph.
+    /// Returns the edges that table locks add to the wait-for graph.
     pub fn waits(&self) -> Vec<LockWait> {
         let all = self.lock();
         let wait = |(&id, &(waiter, holder))| LockWait { id, waiter, holder };

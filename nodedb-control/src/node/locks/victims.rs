@@ -23,14 +23,14 @@ impl Victims {
             .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// Returns a counter of the victims that have released their locks. Read it before collecting the wait-for graph, and
-    /// pass it to [`Victims::enter`].
+    /// Returns how many deadlock victims have released their locks so far. Read it before collecting the wait-for graph,
+    /// and pass it to [`Victims::enter`].
     pub(crate) fn departed(&self) -> u64 {
         self.lock().departed
     }
 
-    /// Makes `txn` the victim of a cycle. Returns false if the cycle has one already, or if a victim has released its locks
-    /// since `departed` was read: the cycle may be gone then.
+    /// Tries to make `txn` the victim of a deadlock cycle. Returns false if the cycle already has a victim. Also returns
+    /// false if any victim has released its locks since `departed` was read, because that may have broken the cycle.
     pub(crate) fn enter(&self, txn: TxnId, cycle: &BTreeSet<TxnId>, departed: u64) -> bool {
         let mut state = self.lock();
         state.departed == departed && state.present.is_disjoint(cycle) && state.present.insert(txn)

@@ -25,10 +25,10 @@ use crate::shutdown;
 
 /// A change of one of a consumer's tables. Row policies are not applied to it.
 pub struct TableChange {
-    /// The table's position among those of the consumer.
+    /// The index of the changed table in the consumer's list of tables.
     pub feed: usize,
     pub commit_ts: CommitTs,
-    /// The table's definition at that commit.
+    /// The table's definition as of the commit that made the change.
     pub table: Arc<Collection>,
     pub what: Changed,
 }
@@ -39,7 +39,7 @@ pub enum Changed {
 }
 
 impl TableChange {
-    /// Decodes one of its row images.
+    /// Decodes the old or the new row image of this change into column values.
     pub fn values(&self, image: &Option<Arc<[u8]>>) -> Result<Option<Vec<Value>>> {
         let decode = |row: &[u8]| RowView::new(row)?.to_values(&self.table.types());
         image.as_deref().map(decode).transpose()

@@ -57,8 +57,8 @@ enum Method {
     Refresh,
 }
 
-/// The event source of an incremental view. When the view needs a batch, it yields a single event: the position from which
-/// that batch reads.
+/// The event source of an incremental view's consumer. When the view needs an update, it yields a single event that holds
+/// the position from which to read the changes.
 pub(super) struct Changes {
     shared: Rc<Shared>,
     feeds: Feeds,

@@ -142,7 +142,7 @@ impl Tuples {
     }
 }
 
-/// Reads the values of a row of [`Tuples`].
+/// Decodes one binary `COPY` row, as [`Tuples`] returns it, into `values`.
 pub fn read<'a>(
     row: &[u8],
     types: impl ExactSizeIterator<Item = &'a DataType>,

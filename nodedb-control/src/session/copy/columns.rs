@@ -61,8 +61,8 @@ impl Input {
     }
 }
 
-/// Returns a column's catalog type if its values are written as names, as for `regclass`. The `INSERT` resolves these
-/// names.
+/// Returns a column's catalog type if the column's values are given as object names, as for `regclass`. The `INSERT` that
+/// `COPY` runs resolves these names.
 pub(super) fn named_type(column: &Column) -> Option<CatalogType> {
     column.shown_as.filter(|of| {
         matches!(
@@ -81,7 +81,7 @@ pub struct Columns {
     pub options: Options,
     pub style: Style,
     pub read_binary: ReadBinary,
-    /// How to treat the header row, as long as it has not been read. Afterwards it is `Header::None`.
+    /// How to treat the header row. It becomes `Header::None` once that row has been read.
     pub header: Header,
 }
 

@@ -9,7 +9,8 @@ use super::columns::Input;
 use crate::execute::compute::offload;
 
 impl CopyIn {
-    /// Builds a row, moving its column values out of `values`. The finished row is left in the row maker.
+    /// Builds one table row for the `COPY`, moving its column values out of `values`. The result stays in the `COPY`'s row
+    /// builder, `maker`.
     pub(super) async fn make(&mut self, values: &mut [Value]) -> Result<()> {
         if self.takes_cells() {
             return budget::scope(|| self.maker.make(values).map(drop));

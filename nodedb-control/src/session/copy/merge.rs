@@ -83,14 +83,16 @@ fn assigning(collection: &Collection, columns: &[usize]) -> Sql {
 }
 
 impl CopyIn {
-    /// Prepares for duplicate keys: rows are buffered longer, and rows with the same key are merged if the table has
-    /// nothing to compute or check. Any other duplicate fails with 23505. That is not logged, because the caller then
-    /// writes all rows again with a [`Merging`].
+    /// Tells the `COPY` to expect duplicate keys. It then buffers rows longer, and merges buffered rows with the same key
+    /// if the table has nothing to compute or check.
+    ///
+    /// Any other duplicate fails with 23505. That error is not logged, because the caller then writes all rows again with a
+    /// [`Merging`].
     pub fn expect_duplicates(&mut self) {
         self.expects_duplicates = true;
     }
 
-    /// Merges the held rows that have the same key.
+    /// Merges the buffered rows of the `COPY` that have the same key.
     pub(super) async fn merge_held(&mut self) -> Result<()> {
         if !self.expects_duplicates || !self.takes_cells() {
             return Ok(());
@@ -175,7 +177,7 @@ impl Merging {
         })
     }
 
-    /// Adds a row as [`CopyIn::push`] does.
+    /// Adds a row to the pending upserts. The arguments and the result are as for [`CopyIn::push`].
     pub async fn push(
         &mut self,
         copy: &mut CopyIn,
@@ -210,12 +212,12 @@ impl Merging {
         Ok(Ok(()))
     }
 
-    /// Whether [`Merging::flush`] is due.
+    /// Whether so many rows are buffered that the caller should call [`Merging::flush`].
     pub fn is_full(&self) -> bool {
         self.bytes >= threshold(MERGED_POINTS_BYTES_MAX, 128)
     }
 
-    /// Writes the rows that are pending.
+    /// Writes the buffered rows as upserts.
     pub async fn flush(&mut self, copy: &mut CopyIn) -> Result<()> {
         let worker = copy.context.worker.clone();
         let pending = std::mem::take(&mut self.pending).into_values();

@@ -80,7 +80,7 @@ pub struct OutOptions {
     pub dialect: Option<Dialect>,
     pub has_header: bool,
     pub encoding: Encoding,
-    /// Columns whose values are always in quotes, by position.
+    /// For each output column, whether its values are always quoted.
     pub quoted: Vec<bool>,
 }
 

@@ -37,7 +37,7 @@ pub use result::{Event, EventKind};
 /// Queries that are served before the worker's other tasks run.
 const QUERIES_PER_TURN: usize = 32;
 
-/// The error for a `LIVE SELECT` that is sent where a statement can return only one result.
+/// Creates the error for a `LIVE SELECT` that arrives through an interface that supports only one result per statement.
 pub(super) fn refused() -> Failure {
     Failure::unsupported("LIVE SELECT here")
         .with_hint("Use /v1/live over HTTP, Client::live of the SDK, or ndb sql.")
@@ -83,7 +83,8 @@ impl<'a> LiveQueries<'a> {
         self.session
     }
 
-    /// Starts a `LIVE SELECT` or a plain query. Its first update has an `enter` event for each row, in their order.
+    /// Starts a live query from a `LIVE SELECT` or a plain query. Returns its id and its first update, which has an `enter`
+    /// event for each row, in result order.
     pub async fn add(
         &mut self,
         prepared: Rc<Prepared>,
@@ -143,9 +144,11 @@ impl<'a> LiveQueries<'a> {
         Some(query)
     }
 
-    /// Waits until a query may have an update, and begins a round. Dropping the future loses nothing.
+    /// Waits until a live query may have an update, and then begins a round of updates for [`LiveQueries::next`] to return.
+    /// It is safe to drop the future.
     ///
-    /// A failure ends all queries: the session was cancelled or terminated, or its role may no longer connect.
+    /// An error ends all live queries. It means that the session was cancelled or terminated, or that its role may no
+    /// longer connect.
     pub async fn wait(&mut self) -> Result<()> {
         let worker = self.session.worker.clone();
         let (node, runtime) = (&worker.node, &worker.runtime);

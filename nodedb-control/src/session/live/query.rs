@@ -38,8 +38,7 @@ const NS_PER_MS: u64 = 1_000_000;
 /// What a term takes in the event plane's index, bytes, about.
 const TERM_BYTES: usize = 2 * size_of::<Term>();
 
-/// The events that bring a client's copy of a live query's result from one state to the next. Each state is the result at
-/// one point in time.
+/// One update of a live query: the events that bring the client's copy of the result from one point in time to the next.
 pub struct Update {
     pub columns: Arc<[ResultColumn]>,
     /// The batches with the row values that the events refer to. They may have more columns than the result.
@@ -73,7 +72,7 @@ pub(super) struct LiveQuery {
     snapshot: CommitTs,
     /// The next run must not begin before this moment of the monotone clock.
     pub pause_until_ns: u64,
-    /// The client's result misses changes, so the query must run again.
+    /// Whether the client's copy of the result is out of date, so that the query must run again.
     pub is_stale: bool,
 }
 
@@ -194,8 +193,8 @@ impl LiveQuery {
         }
     }
 
-    /// Binds the statement again if the catalog has changed. Fails as the statement would now, and with 0A000 if its
-    /// columns have changed.
+    /// Binds the live query's statement again if the catalog has changed. Fails if the statement is no longer valid or
+    /// permitted, and with 0A000 if its columns have changed.
     pub(super) async fn follow_catalog(&mut self, session: &Session) -> Result<()> {
         self.policies = self.node.policy_changes.epoch();
         if self.binding.prepared.catalog_version == self.catalog.version() {
@@ -217,7 +216,7 @@ impl LiveQuery {
         Ok(())
     }
 
-    /// Runs the whole query, and returns the difference to the client's result.
+    /// Runs the whole live query again, and returns how the new result differs from the client's copy.
     pub(super) async fn run(&mut self, session: &mut Session) -> Result<Update> {
         let runtime = session.worker.runtime.clone();
         let begun_ns = runtime.now_ns();
@@ -288,8 +287,8 @@ impl LiveQuery {
         Ok((batches, memory))
     }
 
-    /// Tests changed rows against the query and returns the resulting update, if any. If that is not possible, marks the
-    /// query as stale, so that a full run produces the rows or the error.
+    /// Updates a live query's result incrementally from changed rows, and returns the update for the client, if any. If an
+    /// incremental update is not possible, marks the query as stale. A full run then produces the rows or the error.
     pub(super) async fn apply(
         &mut self,
         session: &Session,

@@ -17,7 +17,7 @@ pub(super) const ROW_BYTES: usize = 2 * size_of::<(u128, Held)>();
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
     Enter,
-    /// The row has other values, or another place in the order.
+    /// The row's values or its position in the sort order have changed.
     Change,
     Leave,
 }
@@ -44,7 +44,8 @@ pub struct Event {
     pub values: Option<(usize, usize)>,
 }
 
-/// A row that a query has returned.
+/// A result row of a live query, represented by the hashes of its key and values, and by its location in the result
+/// batches.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Seen {
     pub key: u128,
@@ -52,7 +53,7 @@ pub(super) struct Seen {
     pub values: (usize, usize),
 }
 
-/// How rows are recognized from one run to the next.
+/// How a live query matches the rows of one execution with those of the next.
 #[derive(Clone)]
 pub(super) enum Identity {
     /// Rows are identified by their key bytes, which are in an extra column after the result columns.
@@ -61,7 +62,7 @@ pub(super) enum Identity {
     Values,
 }
 
-/// Hashes the rows of one query.
+/// Hashes the result rows of one live query, to detect which rows have changed.
 #[derive(Clone)]
 pub(super) struct Hasher {
     pub columns: Arc<[ResultColumn]>,

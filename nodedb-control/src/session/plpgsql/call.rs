@@ -38,7 +38,7 @@ struct Entry {
 }
 
 impl Session {
-    /// Runs a PL/pgSQL routine. The session must already have entered the routine.
+    /// Runs a PL/pgSQL routine. The caller must first call [`Session::enter_routine`].
     pub(in crate::session) async fn run_plpgsql(
         &mut self,
         call: Invocation,

@@ -59,14 +59,14 @@ impl Layout {
 #[derive(Clone)]
 pub(super) enum VariableType {
     Scalar(DataType),
-    /// A type whose values need checks or a lookup. An assignment runs the cast to this type as a statement.
+    /// A type whose values need checks or a lookup. Assigning to such a variable runs a SQL statement that casts the value.
     Cast(Rc<CastType>),
     /// The type of the trigger variable `TG_ARGV`.
     TriggerArguments,
     Row(Rc<Layout>),
-    /// A row with the fields of whatever was assigned last.
+    /// The type `record`: a row that takes its fields from the value last assigned to it.
     Record,
-    /// A scalar with the type of whatever was assigned last.
+    /// A scalar that takes its type from the value last assigned to it, such as the operand of a `CASE`.
     Operand,
 }
 
@@ -101,11 +101,13 @@ pub(super) struct Plan {
     pub simple: Option<SimpleExpression>,
     /// The row type of the statement's result, if it returns rows.
     pub layout: Option<Rc<Layout>>,
-    /// The variables of changeable type that the statement uses, each with the type that it had when the plan was made.
+    /// The variables that the statement uses and whose type can change, such as records. Each is listed with its type at
+    /// planning time.
     pub shapes: Vec<(Slot, Shape)>,
-    /// The only session in which the plan is valid. Set if the statement shows that session's settings.
+    /// If set, the plan is valid only in this session. This is the case if the statement reads catalog tables, which show
+    /// the session's settings.
     pub session: Option<SessionId>,
-    /// The epoch in which the plan was last found to be valid.
+    /// The validation epoch in which the plan was last found valid. The plan is not checked again until the epoch changes.
     pub checked: Cell<u64>,
 }
 
@@ -116,14 +118,15 @@ pub(super) struct Compiled {
     pub name: String,
     pub types: Vec<VariableType>,
     pub plans: Vec<RefCell<Option<Rc<Plan>>>>,
-    /// The transition tables of a trigger. Their slots follow those of the variables.
+    /// The transition tables of a trigger. They occupy the slots after the routine's variables.
     pub tables: Vec<(Arc<str>, RowType)>,
     epochs: Cell<u64>,
     _pins: Vec<Pin>,
 }
 
 impl Compiled {
-    /// Resolves the variable types of a parsed body. `given` has the types of the first slots, which the call supplies.
+    /// Compiles a parsed PL/pgSQL body by resolving the types of its variables. `given` has the types of the leading
+    /// variables, whose values the caller supplies.
     pub fn new(
         session: &Session,
         body: Arc<Body>,
@@ -164,14 +167,14 @@ impl Compiled {
         plans.sum::<usize>() + (1 + self.plans.len() + self.types.len()) * ITEM_BYTES
     }
 
-    /// The transition tables, as variables from slot `first` on.
+    /// Returns the trigger's transition tables as variables, numbered from slot `first`.
     pub fn table_variables(&self, first: Slot) -> impl Iterator<Item = Variable> {
         let all = self.tables.iter().zip(first..);
         all.map(|((name, rows), slot)| Variable::transition_table(name, slot, *rows))
     }
 
-    /// Returns a new epoch number that no call of this body has used. A call starts a new epoch whenever its plans may have
-    /// become invalid.
+    /// Returns a new epoch number for validating cached plans, which no call of this body has used. A call starts a new
+    /// epoch whenever its plans may have become invalid.
     pub fn next_epoch(&self) -> u64 {
         self.epochs.set(self.epochs.get() + 1);
         self.epochs.get()

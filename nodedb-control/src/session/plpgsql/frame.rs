@@ -109,7 +109,7 @@ pub(super) struct Frame<'a> {
     slots: Vec<Content>,
     /// The rows of the trigger's transition tables, in the order of [`Compiled::tables`].
     pub tables: Vec<Arc<Value>>,
-    /// The current epoch. A plan that was found valid in this epoch need not be checked again.
+    /// The current epoch of plan validation. A cached plan that was found valid in this epoch need not be checked again.
     pub epoch: u64,
     bytes: usize,
     memory: Charge,
@@ -186,7 +186,8 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// Counts memory that the call holds. Fails with 53200 at the statement's limit.
+    /// Charges `bytes` of memory that the routine call holds. Fails with 53200 if that exceeds the statement's memory
+    /// limit.
     #[inline]
     pub fn charge(&mut self, bytes: usize) -> Result<()> {
         let needed = self.bytes + bytes;
@@ -272,7 +273,8 @@ impl<'a> Frame<'a> {
         self.store(slot, Content::Row(row))
     }
 
-    /// Replaces a field of a row that has a layout. The value has the field's type.
+    /// Replaces the field at position `at` of a row variable. The row's type must be known, and `value` must already have
+    /// the field's type.
     pub fn set_field(&mut self, slot: Slot, at: usize, value: Value) -> Result<()> {
         self.charge(value_bytes(&value))?;
         let Content::Row(Row {

@@ -53,7 +53,7 @@ pub(super) enum Control<'a> {
     },
     /// A block with exception handlers, and the name of its savepoint.
     Try(&'a Handlers, String),
-    /// A handler, with the failure that it has caught.
+    /// A running exception handler, with the error that it has caught.
     Handler {
         failure: Failure,
         _memory: Charge,
@@ -105,7 +105,7 @@ fn applies(condition: Option<&str>, sqlstate: &str) -> bool {
 }
 
 impl<'a> Machine<'a> {
-    /// Creates the interpreter for one call. The session must already have entered the routine.
+    /// Creates the interpreter for one call of a PL/pgSQL routine. The caller must first call [`Session::enter_routine`].
     pub fn new(
         session: &'a mut Session,
         code: &'a Rc<Compiled>,

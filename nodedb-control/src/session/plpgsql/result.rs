@@ -15,7 +15,8 @@ use super::frame::{Content, Row};
 use super::machine::Machine;
 use crate::transaction::routine_calls::Returned;
 
-/// The expected result of a function or procedure call, and the rows collected so far if it returns a set.
+/// The result of a function or procedure call while it is being built: its declared type and, for a set-returning function,
+/// the rows collected so far.
 pub(super) struct Output<'a> {
     callee: &'a Callee,
     /// Set if the result is a row whose fields are known.
@@ -45,7 +46,8 @@ impl<'a> Output<'a> {
     }
 }
 
-/// Fails with 42804 and `message` unless a row has the types that are expected. Nothing is converted.
+/// Checks that a row's fields have the `expected` types, without converting any. Fails with 42804 and `message` if they do
+/// not.
 pub(super) fn check_fields(given: &[Field], expected: &[DataType], message: &str) -> Result<()> {
     let mut pairs = given
         .iter()

@@ -30,7 +30,7 @@ pub(super) struct Ready {
 }
 
 impl Ready {
-    /// Adds the statement's text to the context of an error that it has raised.
+    /// Adds this statement's text to the context of `failure`, an error that the statement has raised.
     pub fn failed(&self, failure: Failure) -> Failure {
         failure.with_context(format!("SQL statement \"{}\"", self.prepared.parsed.text))
     }

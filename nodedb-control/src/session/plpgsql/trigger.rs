@@ -74,7 +74,8 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// The row that the function has returned, with a value for each column of the table.
+    /// Converts the return value of a trigger function to a row with a value for each column of the table. Returns `None`
+    /// if there is no row.
     pub fn trigger_result(
         &self,
         operand: Option<Content>,

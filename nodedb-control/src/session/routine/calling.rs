@@ -157,7 +157,7 @@ impl Session {
         self.serving(requests, &deadline, work).await
     }
 
-    /// Awaits `work`, and runs the routines that it asks for meanwhile.
+    /// Awaits `work`, a running statement, and meanwhile executes the routine calls that arrive through `requests`.
     pub(in crate::session) async fn serving<T>(
         &mut self,
         mut requests: Requests,

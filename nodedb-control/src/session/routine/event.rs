@@ -54,8 +54,8 @@ fn records(of: RowType, rows: impl IntoIterator<Item = Vec<Value>>) -> Result<Ve
 }
 
 impl Session {
-    /// Runs a built-in function of change streams, topics or schedules. `reading` is the command under which the calling
-    /// statement reads.
+    /// Runs a built-in function of change streams, topics or schedules. `reading` is the calling statement's command, which
+    /// determines the snapshot that the statement reads.
     pub(super) async fn run_event_function(
         &mut self,
         function: EventFunction,

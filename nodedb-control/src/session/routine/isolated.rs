@@ -99,8 +99,8 @@ impl Drop for Isolated<'_> {
 }
 
 impl Session {
-    /// Fails with 0A000 in an isolated routine. `what` names the action, whose effect on the session would outlast the
-    /// call.
+    /// Fails with 0A000 if the running routine is isolated, which means that it may leave no state behind in the session.
+    /// `what` names the refused action.
     pub(in crate::session) fn check_not_isolated(&self, what: &str) -> Result<()> {
         if !self.inner.is_isolated.get() {
             return Ok(());

@@ -38,8 +38,8 @@ const ARGUMENT_COPIES: usize = 2;
 pub(super) type Definer = Option<(RoleId, Arc<str>)>;
 
 impl Session {
-    /// Runs one call of a routine in the session's transaction. `calling_command` is the command under which the calling
-    /// statement reads.
+    /// Runs one call of a routine in the session's transaction. `calling_command` is the calling statement's command, which
+    /// determines the snapshot that the statement reads.
     pub(super) async fn invoke(
         &mut self,
         call: Invocation,

@@ -9,8 +9,8 @@ use nodedb_types::{Failure, Result, RoleId, SqlState};
 use super::Definer;
 use crate::session::Session;
 
-/// A guard under which the session's routines can only read, used while a schema change fills a table from a query.
-/// Dropping it lifts the restriction, even if the call is abandoned.
+/// A guard that restricts the session's routines to reading while a schema change fills a table from a query. Dropping the
+/// guard lifts the restriction, even if the call is abandoned.
 pub(super) struct Restricted<'s> {
     pub session: &'s mut Session,
     /// The definer before, if there is a restriction.
@@ -44,7 +44,7 @@ impl Drop for Restricted<'_> {
 }
 
 impl Session {
-    /// Fails with 0A000 in a restricted routine. `what`: a statement or function that does more than read.
+    /// Fails with 0A000 if the running routine is restricted to reading. `what` names the refused statement or function.
     pub(in crate::session) fn check_unrestricted(&self, what: &str) -> Result<()> {
         if !self.inner.is_restricted.get() {
             return Ok(());

@@ -15,8 +15,8 @@ fn date_style(value: &str) -> Option<DateStyle> {
 }
 
 impl Settings {
-    /// Completes a partial value for a setting with the parts that stay unchanged. This only affects `DateStyle`, which has
-    /// two parts.
+    /// Completes a partial `DateStyle` value with the part of the current setting that it leaves unchanged. Returns the
+    /// values of all other settings as they are.
     pub(super) fn completed<'v>(&self, name: &str, value: &'v str) -> Cow<'v, str> {
         if name != "DateStyle" {
             return value.into();

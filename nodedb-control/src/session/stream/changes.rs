@@ -75,8 +75,8 @@ impl Change {
         events.into_iter().map(change).collect()
     }
 
-    /// The position of the event within its commit. It ascends and is the same for every reader, so a consumer can resume
-    /// after the last event that it took.
+    /// Returns the position of the event within its commit. Positions ascend and are the same for every reader, so a
+    /// consumer can resume after the last event that it received.
     pub fn number(&self) -> u64 {
         u64::from(self.table_rank) << 32 | u64::from(self.ordinal)
     }
@@ -165,8 +165,8 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Opens a read of a change stream up to the snapshot `until`, or up to now. Without `since`, a stream with the option
-    /// `snapshot` returns the rows of its tables at that point.
+    /// Opens a read of a change stream that ends at the snapshot `until`, or now if that is `None`. If `since` is `None`
+    /// and the stream has the option `snapshot`, the read returns the rows of the stream's tables as of that end point.
     pub async fn open(
         session: &Session,
         name: &str,
@@ -260,7 +260,8 @@ impl Changes {
     }
 }
 
-/// Returns a future that completes when the stream may have events from `since` on, or when the catalog changes.
+/// Returns a future that completes when the stream may have events at or after the commit timestamp `since`, or when the
+/// catalog changes.
 pub(in crate::session) fn news(
     session: &Session,
     name: &str,

@@ -19,8 +19,9 @@ use nodedb_types::{Collection, CommitTs, Failure, Result, SqlState};
 use crate::catalog::stream::may_read;
 use crate::catalog::stream_history::{Entry, FIRST_NUMBER};
 
-/// Returns the schema versions of the table that the stream keeps from `since` on, oldest first. `seen` tests the row
-/// policies and `filter` the stream's filter; both are bound to the table's current definition.
+/// Returns the schema versions of a table that a change stream needs for events at or after `since`, oldest first. `seen`
+/// tests rows against the row policies, and `filter` against the stream's filter. Both are bound to the table's current
+/// definition.
 pub fn versions(
     who: &Authority,
     stream: &Stream,

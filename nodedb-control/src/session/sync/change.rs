@@ -221,7 +221,8 @@ impl Session {
         Ok(typed)
     }
 
-    /// Checks that the session's role could make a replica's change at all, regardless of the table's rows.
+    /// Checks that a change pushed by a sync replica is valid and that the session's role has the privileges for it. Does
+    /// not look at the table's rows.
     pub(super) async fn check_change(&mut self, change: &Change, format: Format) -> Result<()> {
         self.typed(change, format).await.map(drop)
     }

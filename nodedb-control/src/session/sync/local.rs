@@ -160,7 +160,8 @@ impl Local {
             .cloned()
     }
 
-    /// Whether there are no pending changes and no blocked rows, so that a pull without rows has nothing to write.
+    /// Whether the replica has no pending changes and no rows that a local constraint has refused. If so, an empty pull has
+    /// nothing to write.
     pub fn is_settled(&self) -> bool {
         self.replica.pending() == 0 && self.blocked.is_empty()
     }
@@ -195,7 +196,7 @@ impl Local {
         Ok(())
     }
 
-    /// Whether the catalog still has the tables as they were loaded.
+    /// Whether the subscription's tables are unchanged in the catalog since the replica was loaded.
     pub fn is_current(&self) -> bool {
         tables_of(&self.session.worker, self.id) == self.tables
     }
@@ -220,7 +221,8 @@ impl Local {
         self.session.begin_block(modes)
     }
 
-    /// Runs `call` on the replica and stores the records that it changes. The call must not change rows.
+    /// Runs `call` on the sync replica, and stores the resulting changes to the replica's own state. `call` must not change
+    /// table rows.
     pub async fn change<T>(&mut self, call: impl FnOnce(&mut Replica) -> T) -> Result<T> {
         let done = call(&mut self.replica);
         let records = self.replica.take_effects().records;
@@ -261,7 +263,8 @@ impl Local {
         }
     }
 
-    /// Passes the outbox to the replica, runs `call` on the replica, and writes the changed rows to the local tables.
+    /// Hands the queued local writes (the outbox) to the sync replica, and then runs `call` on the replica. Writes the rows
+    /// that changed to the local tables.
     pub async fn change_rows<T>(&mut self, call: impl FnOnce(&mut Replica) -> T) -> Result<T> {
         self.lock().await?;
         let mut changed = self.take_outbox().await?;

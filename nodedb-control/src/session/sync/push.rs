@@ -33,7 +33,8 @@ const SAVEPOINT: &str = "\0sync";
 /// server's state. What a routine raises is never among them.
 const TRANSIENT: [&str; 8] = ["25006", "40", "53", "55006", "55P03", "57", "58", "XX"];
 
-/// The state that the server stores for one replica: its role and its ledger.
+/// The state that the server stores for one sync replica: its role, and a ledger of which of its changes were merged or
+/// refused.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Account {
     role: u32,
@@ -62,7 +63,8 @@ fn is_transient(failure: &Failure) -> bool {
     transient::is_transient(failure) || TRANSIENT.iter().any(|start| code.starts_with(start))
 }
 
-/// Returns a pseudo table id for a replica, under which its waiting pulls are woken.
+/// Derives a pseudo table id from a sync replica's id. The pseudo id is the key for waking that replica's waiting pull
+/// requests.
 pub(super) fn wakeup_of(replica: &str) -> CollectionId {
     CollectionId(xxhash_rust::xxh3::xxh3_64(replica.as_bytes()) as u32)
 }

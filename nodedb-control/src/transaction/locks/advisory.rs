@@ -103,8 +103,8 @@ impl StatementLocks {
         done.returned.append(&mut done.returning);
     }
 
-    /// Waits for the lock that has stopped the last run. Returns true if the statement must run again, and false if it
-    /// failed for another reason.
+    /// Waits for the advisory lock that the statement's last attempt could not get. Returns true if the statement must now
+    /// run again, and false if the attempt failed for another reason.
     pub async fn wait(&self, context: &StatementContext) -> Result<bool> {
         let Some(missing) = self.done().missing.take() else {
             return Ok(false);

@@ -19,7 +19,7 @@ use crate::runtime::Runtime;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::{Command, StatementContext};
 
-/// A table lock, which is released when this is dropped.
+/// A guard for a held table lock. Dropping the guard releases the lock.
 pub struct Held {
     node: Arc<Node>,
     collection: CollectionId,
@@ -47,7 +47,8 @@ impl Drop for Held {
 /// Pause between two looks whether a core has done with a write, nanoseconds.
 const LOOK_AGAIN_NS: u64 = 1_000_000;
 
-/// A write in flight. If its client disconnects, the table lock is held until the core has finished.
+/// A guard for a write that was sent to a core. If the client disconnects, the guard keeps the table lock until the core
+/// has finished.
 pub(crate) struct UnderWay(Option<Sent>);
 
 type Sent = (Rc<dyn Any>, Arc<Statement>, Rc<dyn Runtime>);
@@ -123,7 +124,7 @@ pub(super) async fn with_lock_timeout<T>(
     }
 }
 
-/// The bit that is set in the ids under which definitions and schemas are locked.
+/// The flag bit in a lock id that marks a lock on a definition or a schema, as opposed to a table.
 pub(crate) const OF_DEFINITIONS: u32 = 1 << 30;
 
 /// Such an id may occur in several databases, so each database scatters them in its own way. Two may share a lock.
@@ -186,7 +187,7 @@ async fn wait_to_share(
     }
 }
 
-/// Takes the shared lock of the table that a plan writes or locks rows of. Fails with 40001 (retry) if the catalog has
+/// Takes the shared lock on the table in which a plan writes or locks rows. Fails with 40001 (retry) if the catalog has
 /// changed since planning.
 pub(crate) async fn enter_planned(
     context: &StatementContext,

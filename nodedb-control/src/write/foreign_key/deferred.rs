@@ -132,8 +132,10 @@ pub(super) async fn present_if_used(
     }
 }
 
-/// Fails with 23503 if a row refers to a removed key that another row of the referenced table has too. That can happen while
-/// a relaxed replay postpones unique entries. A referential action would then also change the rows that refer to the other row (W4).
+/// Fails with 23503 if a removed key is still referenced and also belongs to a second row of the referenced table. A
+/// referential action would then wrongly change the rows that refer to the second row (W4).
+///
+/// Such duplicate keys can exist while a replica's changes are applied with unique checks postponed (a relaxed replay).
 pub(super) async fn refuse_shared_keys(
     context: &StatementContext,
     command: &Command,

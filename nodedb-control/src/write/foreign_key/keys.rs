@@ -13,7 +13,7 @@ use nodedb_types::{Collection, Column, DataType, Index, Result, Value, key};
 
 use super::mixes_nulls;
 
-/// Distinct values of a foreign key's columns, by their key bytes.
+/// A set of distinct foreign key values, indexed by their encoded key bytes.
 #[derive(Clone, Default)]
 pub(in crate::write) struct Keys(BTreeMap<Vec<u8>, Vec<Value>>);
 

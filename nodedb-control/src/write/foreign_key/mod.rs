@@ -42,7 +42,7 @@ const CYCLE_VALUES_MAX: usize = 1024;
 
 /// A foreign key check that runs at the end of the statement.
 pub(super) enum Check {
-    /// Checks that the keys which rows of the table `of` reference exist in the referenced table.
+    /// Checks that `keys` exist in the referenced table. `of` is the referencing table.
     Present {
         of: Arc<Collection>,
         reference: Reference,
@@ -54,12 +54,12 @@ pub(super) enum Check {
         of: Arc<Collection>,
         reference: Reference,
         keys: Vec<Vec<Value>>,
-        /// Keeps the statement's triggers from changing the definition of `of` before the check has run or is queued.
+        /// A guard that stops the statement's triggers from altering the table `of` until the check has run or is queued.
         _in_use: Rc<[CollectionId]>,
     },
 }
 
-/// The foreign key stage for one write. Referential actions run through `writer`. Checks that must wait for the end of
+/// Enforces the foreign keys for one write. Referential actions run through `writer`. Checks that must wait for the end of
 /// the statement are added to `checks`.
 pub(super) async fn enforce(
     context: &StatementContext,
@@ -148,8 +148,8 @@ pub(super) async fn enforce(
     Ok(())
 }
 
-/// Runs a check, or queues it for the commit if its constraint is deferred. `has_nested`: later writes of the statement may
-/// have changed the referencing rows again.
+/// Runs a foreign key check, or queues it for the commit if its constraint is deferred. `has_nested` is true if later
+/// writes of the statement may have changed the referencing rows again.
 pub(super) async fn check_or_defer(
     context: &StatementContext,
     command: &Command,

@@ -26,7 +26,8 @@ use super::tracked::Written;
 use crate::transaction::routine_calls::{Invocation, Returned, TransitionTable, TriggerData};
 use crate::transaction::{Command, StatementContext};
 
-/// The transition tables of one trigger event: its old and its new rows, each as an array, if a trigger asks for them.
+/// The transition tables of one trigger event: an array of the old rows and an array of the new rows. Each is present only
+/// if a trigger asks for it.
 #[derive(Default)]
 pub(crate) struct Transitions {
     old: Option<Arc<Value>>,
@@ -104,7 +105,7 @@ async fn call(context: &StatementContext, mut call: Invocation) -> Result<Option
     }
 }
 
-/// Fires the statement triggers of one timing and event. `role`: see [`Invocation::role`].
+/// Fires the statement-level triggers for one timing and event. They run as `role`; see [`Invocation::role`].
 pub(crate) async fn for_statement(
     context: &StatementContext,
     table: &Arc<Collection>,

@@ -15,7 +15,8 @@ use crate::large::LargeBytes;
 use crate::offload::Task;
 use crate::shard::table::Table;
 
-/// A row that was read for a key operation. If it is a stub, the complete row with its out-of-line values is included.
+/// A row that was read for a key operation. If the row has values stored out of line, the complete row with those values is
+/// included too.
 pub struct Loaded(KeyRow, Option<LargeBytes>);
 
 impl Loaded {
@@ -49,7 +50,8 @@ pub struct Inputs {
     pub lists: Vec<(RowKey, Vec<LoadedItem>)>,
 }
 
-/// The rows that a key operation on another thread has written, or the missing rows that made it stop.
+/// The outcome of running a key operation on another thread: the rows that it wrote, or the rows that it still needs before
+/// it can finish.
 #[derive(Default)]
 pub struct Outputs {
     pub written: BTreeMap<RowKey, Option<Vec<u8>>>,

@@ -15,7 +15,8 @@ use crate::store::buffer_pool::PageMiss;
 /// A row that was written and is not committed yet: its key, and what is left of it.
 type OwnRow = (Arc<[u8]>, Option<Arc<[u8]>>);
 
-/// Lists the applied rows whose keys begin with `prefix`, with the caller's uncommitted writes in `own` laid over them.
+/// Lists the committed and applied rows whose keys begin with `prefix`. The caller's uncommitted writes in `own` add,
+/// replace or remove rows in the result.
 pub async fn listed(
     table: &Table,
     prefix: &[u8],

@@ -25,7 +25,8 @@ const UNNOTED_MAX: usize = 1024;
 
 type Positions = HashMap<(*const Table, Arc<[u8]>), usize, KeyHasher>;
 
-/// The source of rows for key operations in an autocommit request. Its plan holds the row locks.
+/// Supplies rows to the key operations of an autocommit request. It collects their writes in a write plan, which also holds
+/// the row locks.
 pub struct Planning<'a> {
     state: &'a State,
     run: &'a Run,
@@ -165,7 +166,7 @@ impl Source for Planning<'_> {
     }
 }
 
-/// The source of rows for key operations in an open transaction. The transaction keeps the row locks and the writes.
+/// Supplies rows to key operations that run in an open transaction. The transaction keeps the row locks and the writes.
 pub struct InTransaction<'a> {
     pub state: &'a State,
     pub writer: Writer<'a>,

@@ -45,10 +45,10 @@ pub trait Source {
     /// A handle to a row that was read, with which the row can be written.
     type Handle;
 
-    /// Whether the request may wait for large values.
+    /// Whether a key operation that reads or writes a large value may be moved to another thread while the request waits.
     fn may_detach(&self) -> bool;
 
-    /// The transaction that keeps the large values that are written.
+    /// Returns the transaction that will own the out-of-line values that key operations write, if there is one.
     fn transaction(&self) -> Option<Rc<Transaction>> {
         None
     }

@@ -12,7 +12,7 @@ use crate::wal::{ChainId, Position, Record, RecordHeader};
 /// Bytes of rows that are held until their outcome is found.
 const HELD_BYTES_MAX: usize = CORE_BUFFER_BYTES / 4;
 
-/// The rows that a transaction in doubt has prepared in one shard.
+/// The rows that an in-doubt transaction (prepared, but with no known outcome) has logged in one shard.
 pub(super) struct Prepared {
     pub actor: ActorId,
     pub parts: Vec<(CollectionId, SchemaVersion, Vec<RowEffect>)>,
@@ -20,7 +20,8 @@ pub(super) struct Prepared {
     pub at: Vec<PreparedAt>,
     /// Bytes of the rows, as the log has them.
     bytes: usize,
-    /// Whether the rows are too many to keep in memory. They are then read from the WAL again when their outcome is found.
+    /// Whether the prepared rows were left in the WAL because they are too many to keep in memory. They are read back when
+    /// the transaction's outcome is found.
     pub is_out: bool,
     pub decision: Option<CommitTs>,
     /// The entry of the Raft log that has the decision, or `u64::MAX` if it came from a WAL.

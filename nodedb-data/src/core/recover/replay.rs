@@ -29,8 +29,8 @@ struct Unresolved {
     decision: Option<CommitTs>,
 }
 
-/// The state of replaying the WAL chains of earlier server starts, for the records that this core's checkpoints do not
-/// contain.
+/// The state of WAL replay during recovery. It applies the records of earlier server starts that are missing from this
+/// core's checkpoints.
 pub struct Replay<'a> {
     state: &'a State,
     start: &'a Start,
@@ -80,7 +80,8 @@ impl<'a> Replay<'a> {
         state.replay(record, chain, at).await
     }
 
-    /// Ends the replay after all WAL chains are read, and passes the commit decisions found to the transactions in doubt.
+    /// Ends the replay after all WAL chains have been read. Each in-doubt transaction gets its commit decision, if the
+    /// replay found one.
     pub fn finish(self) {
         let mut in_doubt = self.state.in_doubt.borrow_mut();
         for (txn, commit_ts) in self.decisions {
@@ -90,7 +91,8 @@ impl<'a> Replay<'a> {
 }
 
 impl State {
-    /// Applies the next record of one of this core's shards, from the frame at `at`.
+    /// Replays the next WAL record of one of this core's shards. `chain` and `at` locate the frame that contains the
+    /// record.
     pub async fn replay(&self, record: &Record<'_>, chain: ChainId, at: Position) -> Result<()> {
         let header = &record.header;
         match header.kind {
@@ -252,7 +254,7 @@ impl State {
     }
 }
 
-/// The failure for a record whose LSN does not follow the one before it.
+/// Creates the error for a gap in the WAL: a record whose LSN does not directly follow the previous record's LSN.
 pub fn gap(header: &RecordHeader) -> Failure {
     Failure::new(
         SqlState::DataCorrupted,

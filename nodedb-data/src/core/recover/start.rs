@@ -17,22 +17,22 @@ use crate::wal::{Chain, Position};
 pub struct Start {
     /// By shard; `None` where there is no checkpoint.
     roots: Vec<Option<Root>>,
-    /// The transactions that are still unresolved in a shard of this core, although the shard's checkpoint is past their
-    /// Prepare records.
+    /// The prepared transactions that had no outcome yet when a shard of this core was checkpointed, each with that shard.
+    /// Their Prepare records precede the checkpoint.
     pub open: BTreeSet<(TxnId, ShardId)>,
 }
 
 /// The point from which recovery must replay a WAL chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReplayFrom {
-    /// The chain need not be read, because every shard's checkpoint is past it.
+    /// The WAL chain need not be replayed, because every shard has a later checkpoint.
     Nowhere,
-    /// All remaining segments of the chain must be read, because some shard has no checkpoint from that server start or a
-    /// later one.
+    /// All existing segments of the WAL chain must be replayed, because some shard has no checkpoint from the chain's
+    /// server start or a later one.
     ///
-    /// If segments are missing, that shard belonged to another core, since a core removes segments only when all its own
-    /// shards have a checkpoint. The chain's only records for such a shard are commit decisions, and those are kept while a
-    /// shard may look them up.
+    /// Missing segments do no harm. A core removes segments only when all its own shards have a checkpoint, so the shard
+    /// without one belonged to another core. For such a shard the chain holds only commit decisions, and those are kept as
+    /// long as a shard may look them up.
     Beginning,
     Position(Position),
 }

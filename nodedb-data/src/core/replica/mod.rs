@@ -107,7 +107,7 @@ impl Replication {
         self.has_inherited.get()
     }
 
-    /// Whether the next turn has something to take from the Raft thread.
+    /// Whether the Raft thread has sent something that the core must handle in its next turn.
     pub fn has_news(&self) -> bool {
         let has_delivery = self.delivered.is_awaited() && !self.deliveries.borrow().is_empty();
         !self.is_closed.get() && (has_delivery || self.shared.is_over())
@@ -192,7 +192,8 @@ impl Replication {
         self.committed.borrow_mut().push_back(work);
     }
 
-    /// Queues committed work again, in its original order, after its WAL write was abandoned on a full disk.
+    /// Queues records that Raft has committed for another WAL write, in their original order. Called after their first
+    /// write was abandoned on a full disk.
     pub fn retry(&self, abandoned: Vec<Work>) {
         let mut committed = self.committed.borrow_mut();
         for work in abandoned.into_iter().rev() {
@@ -206,7 +207,7 @@ fn not_leading() -> Failure {
 }
 
 impl State {
-    /// Looks at what the Raft thread has sent. Called in each turn.
+    /// Checks for messages from the Raft thread, and for the end of the node's leadership. Called in each turn of the core.
     pub fn poll_replication(&self, replication: &Replication) {
         if !replication.has_news() {
             return;

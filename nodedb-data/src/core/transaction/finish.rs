@@ -48,9 +48,11 @@ impl State {
         loads.and(result)
     }
 
-    /// Logs and applies the outcome of a transaction. A decision must take effect, so a full disk only delays it. On a
-    /// read-only node the decision is already durable, so the effects are applied without a record, and the next start logs
-    /// the outcome.
+    /// Logs and applies the outcome of a transaction. A commit decision must take effect, so a full disk only delays this
+    /// call.
+    ///
+    /// On a read-only node the outcome is applied without being logged. That is safe because the decision is already
+    /// durable, and the next start logs the outcome.
     pub(super) async fn log_outcome(
         &self,
         transaction: &Rc<Transaction>,
@@ -107,7 +109,8 @@ impl State {
         }
     }
 
-    /// Makes readers and writers of a recovered transaction's rows wait for its end.
+    /// Locks the rows of a recovered transaction with write intents, so that readers and writers of those rows wait until
+    /// the transaction ends.
     pub fn hold(&self, transaction: &Rc<Transaction>) {
         let owner = &transaction.owner;
         self.enter(owner);

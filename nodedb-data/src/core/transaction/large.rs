@@ -39,8 +39,8 @@ pub(super) struct LargeRows<'a> {
 }
 
 impl LargeRows<'_> {
-    /// Logs a row change whose before or after image is a stub, together with its out-of-line values. Fails with 54000
-    /// beyond [`LARGE_COMMIT_BYTES_MAX`].
+    /// Logs a row change together with the out-of-line values of its before or after image. Fails with 54000 if the
+    /// transaction's large rows exceed [`LARGE_COMMIT_BYTES_MAX`].
     pub async fn log(&mut self, part: &Part, effect: EffectRef<'_>) -> Result<()> {
         let after = self.log_image(part, effect.after, false).await?;
         let before = match effect.before {
@@ -111,8 +111,8 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    /// Stores one piece of a large row that is read back from the WAL. Pieces of before images are skipped, because only
-    /// change streams need them.
+    /// Stores one piece of an out-of-line value that is being read back from the WAL. Pieces of before images are skipped,
+    /// because only change streams need them.
     pub async fn add(
         incoming: &mut Option<Incoming>,
         state: &State,
@@ -144,7 +144,8 @@ impl Incoming {
         Ok(())
     }
 
-    /// Hands the out-of-line values that were read back to the transaction, and returns the row's stub that refers to them.
+    /// Transfers the out-of-line values that were read back from the WAL to `transaction`. Returns the row's stub, which is
+    /// the row with references in place of those values.
     pub fn finish(
         incoming: Option<Incoming>,
         transaction: &Transaction,

@@ -131,8 +131,8 @@ impl LoadState {
         self.tables.borrow().is_empty()
     }
 
-    /// Waits until no request is loading or materializing rows. Such a request may still run when the commit arrives,
-    /// because a statement that has enough rows ends without waiting for all cores.
+    /// Waits until no request is loading or materializing the transaction's rows. Such a request can still be running when
+    /// the commit arrives, because a statement that has received enough rows ends without waiting for all cores.
     pub async fn until_idle(&self) {
         if !self.is_empty() {
             drop(self.queue.enter().await);
@@ -475,7 +475,8 @@ impl State {
         logged
     }
 
-    /// Releases the write intents of the finished loads that statements numbered `from` and later have made.
+    /// Releases the write intents of a transaction's finished bulk loads. Only the loads of statements numbered `from` and
+    /// later are affected.
     pub(super) async fn release_loads(&self, transaction: &Transaction, from: CommandNumber) {
         let loaded = &transaction.loaded;
         for table in loaded.tables() {
@@ -533,8 +534,8 @@ impl State {
         let _ = self.end_chunk(rows, Outcome::Aborted).await;
     }
 
-    /// Whether the request uses a collection in which its transaction has bulk-loaded rows that are not yet visible to
-    /// statements.
+    /// Whether the request `op` accesses a collection into which its transaction has bulk-loaded rows that statements
+    /// cannot see yet.
     pub fn has_loaded_rows(&self, statement: &Statement, op: &Op) -> bool {
         let Some(transaction_ref) = &statement.transaction_ref else {
             return false;

@@ -123,8 +123,8 @@ impl State {
         Ok(())
     }
 
-    /// Reads the rows of a prepared transaction from the log. Their out-of-line values are stored anew, and kept by the
-    /// transaction.
+    /// Reads the rows of a prepared transaction back from the WAL. Their out-of-line values are stored again, and the
+    /// transaction owns the new copies.
     pub async fn read_back(&self, transaction: &Transaction) -> Result<Vec<Part>> {
         let dir = self.config.data_dir.join("wal");
         let prepared = transaction.prepared_at.borrow().clone();

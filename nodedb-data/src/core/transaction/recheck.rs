@@ -17,7 +17,8 @@ use crate::core::write::check_row;
 use crate::shard::insert::Inserts;
 use crate::shard::table::Table;
 
-/// For each table, the value of [`Table::indexes_added`] when the transaction checked its first row for that table.
+/// Tracks which indexes a transaction has checked its rows against. For each table, it holds the value that
+/// [`Table::indexes_added`] had when the first row was checked.
 #[derive(Default)]
 pub(super) struct IndexesSeen(RefCell<BTreeMap<(ShardId, CollectionId), u64>>);
 

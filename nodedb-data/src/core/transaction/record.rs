@@ -6,8 +6,8 @@ use nodedb_types::ShardId;
 use crate::core::commit::{Part, RECORDS_BYTES_MAX};
 use crate::shard::effect::RowEffect;
 
-/// Whether the records of all effects fit into one WAL frame, together with a commit decision for `participants` shards. It
-/// stops counting once the frame is full.
+/// Whether all row changes in `parts` fit into one WAL frame, together with a commit decision for `participants` shards. It
+/// stops adding up sizes once the frame is full.
 pub(super) fn fits_a_frame(parts: &[Part], participants: usize) -> bool {
     let decision = crate::wal::codec::RECORD_HEADER_BYTES + 2 + participants * 2;
     let mut room = RECORDS_BYTES_MAX - decision;
@@ -24,13 +24,13 @@ pub(super) fn fits_a_frame(parts: &[Part], participants: usize) -> bool {
     })
 }
 
-/// Bytes of effects that fit one Prepare record.
+/// Returns how many bytes of row changes fit into one Prepare record of a transaction with `participants` shards.
 pub(super) fn room_for_effects(participants: usize) -> usize {
     RECORDS_BYTES_MAX - (crate::wal::codec::RECORD_HEADER_BYTES + 2 + participants * 2 + 4)
 }
 
-/// Returns how many leading effects fit into `room` bytes, but at least one. The count stops before the effect of a large
-/// row.
+/// Returns how many row changes from the start of `effects` fit into `room` bytes, but at least one. Counting stops at the
+/// first change of a large row.
 pub(super) fn fitting(effects: &[RowEffect], mut room: usize) -> usize {
     let fits = |effect: &&RowEffect| match room.checked_sub(effect.encoded_bytes()) {
         Some(left) => {

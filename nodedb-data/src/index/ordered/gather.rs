@@ -57,7 +57,7 @@ impl Gathered {
         pay(budget, LOOKUP)
     }
 
-    /// Adds the rows of all entries that begin with a key of the list. Each key counts as a range.
+    /// Collects the rows of all index entries that begin with one of `keys`. Each key counts as one collected range.
     pub(super) fn add_listed(
         &mut self,
         values: &Values,

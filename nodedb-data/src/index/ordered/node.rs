@@ -16,8 +16,8 @@ pub(super) type Key<'a> = (&'a [u8], u32);
 
 /// A block number that makes a key sort after all real blocks of its value.
 pub(super) const BEHIND: u32 = 1 << 16;
-/// A key that sorts before all other keys. Its counterpart `LAST` sorts after them, because encoded values begin with a
-/// small tag.
+/// A key that sorts before all other keys of an ordered index. Its counterpart `LAST` sorts after all real keys, whose
+/// values begin with a small tag byte.
 pub(super) const FIRST: Key<'static> = (&[], 0);
 pub(super) const LAST: Key<'static> = (&[u8::MAX], 0);
 
@@ -222,8 +222,11 @@ impl Leaf {
         true
     }
 
-    /// Splits a leaf with several entries in half by bytes. Returns the new right leaf and the lower bound of its keys. If
-    /// the tree's last leaf has grown at its last key, only that entry moves, so that ascending inserts fill their leaves.
+    /// Splits a leaf with several entries into halves of about equal bytes. Returns the new right leaf and the lower bound
+    /// of its keys.
+    ///
+    /// If this is the tree's last leaf and `grown` is its last key, only that entry moves. This keeps leaves full under
+    /// ascending inserts.
     pub(super) fn split(&mut self, grown: Key<'_>, is_last: bool) -> (Leaf, (Vec<u8>, u32)) {
         let last = self.node.len() - 1;
         let keep = match is_last && self.node.key(last) == grown {

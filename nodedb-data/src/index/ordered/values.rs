@@ -325,8 +325,10 @@ impl Values {
         }
     }
 
-    /// Adds an entry. Its leaf must be pinned. A change must do its inserts before its removals, because the keys of a
-    /// removed leaf pass to a leaf that is not pinned.
+    /// Adds an index entry. The leaf that receives it must be pinned.
+    ///
+    /// A row change must insert its new entries before it removes the old ones. A removal may delete a leaf, and that
+    /// leaf's key range then passes to a leaf that is not pinned.
     pub(super) fn insert(&mut self, value: &[u8], row: u32) -> Result<()> {
         let key = key_of(value, row);
         let at = self.locate(key).unwrap_or_else(|| {

@@ -17,7 +17,7 @@ fn bounds_hash(row: u32, bounds: Bounds) -> u64 {
     xxh3_64_with_seed(&bounds.to_bytes(), u64::from(row))
 }
 
-/// The hash of all entries of a row.
+/// Returns the combined hash of a row's spatial index entries, for `CHECK COLLECTION`.
 pub(super) fn row_hash(row: u32, spatial_value: Option<SpatialValue<'_>>) -> u64 {
     let Some(spatial_value) = spatial_value else {
         return null_hash(row);

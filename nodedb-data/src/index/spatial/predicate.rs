@@ -16,10 +16,11 @@ use super::store::{LARGE, SpatialValue};
 
 /// A radius that surely holds all that geographies call touching, metres.
 const TOUCHING_M: f64 = 1e-3;
-/// The number of steps in one work unit. Spatial tests are charged in steps: a prepared circle tests this many consecutive
-/// points in one unit.
+/// The number of steps in one work unit. Spatial tests count their cost in these finer steps. One step tests one of many
+/// consecutive points against a prepared circle.
 pub(super) const STEPS_PER_UNIT: u32 = 64;
-/// The cost in steps of testing a point against a prepared circle, if few of the 64 points in its group are wanted.
+/// The cost in steps of testing one point against a prepared circle, when only a few points in its group of 64 need the
+/// test.
 pub(super) const SCATTERED: u32 = 4;
 /// The cost in steps of testing one point on its own.
 pub(super) const SINGLE: u32 = 12;

@@ -143,14 +143,14 @@ impl Measure {
     }
 }
 
-/// A ranking by distance.
+/// The state of a nearest-neighbour search in a spatial index, which ranks rows by distance.
 pub struct SpatialRanking {
     measure: Measure,
     /// Rows with larger distances are not wanted.
     confined: Option<f64>,
     search: Option<Search>,
-    /// The number of allowed rows up to which the tree is not searched. It is [`FEW`], except that tests lower it to search
-    /// small indexes.
+    /// If at most this many rows are allowed, the ranking measures their distances directly instead of searching the
+    /// R-tree. It is [`FEW`], but tests lower it so that small indexes are searched too.
     pub(super) few: u64,
 }
 

@@ -124,8 +124,9 @@ impl Run {
         })
     }
 
-    /// Takes one search step at the leaf that begins at entry `at`. Returns the leaf if `meets` accepts its bounds and
-    /// those of all nodes that begin there. Also returns the entry at which the search continues.
+    /// Takes one step of an R-tree search, at the leaf that begins at entry `at`. Returns that leaf, and the entry at which
+    /// the search continues. The leaf is `None` if `meets` rejects its bounds, or the bounds of an ancestor node that also
+    /// begins at `at`.
     pub(super) fn step(
         &self,
         at: usize,
@@ -180,7 +181,7 @@ impl Run {
     }
 }
 
-/// Builds a run from entries in Hilbert order, or from a snapshot.
+/// Builds a packed R-tree (a run) from entries in Hilbert order, or from a snapshot.
 pub(super) struct Builder {
     run: Run,
     page: Vec<Entry>,

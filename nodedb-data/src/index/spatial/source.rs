@@ -24,7 +24,7 @@ use crate::index::{Estimate, Truth};
 use crate::pace::{BLOCK_OPERATION, Budget};
 use crate::row_set::{BlockBuilder, BlockSet, RowSet, RowSetBuilder};
 
-/// The minimum number of rows to test in a block at which it pays to prepare the predicate.
+/// A spatial predicate is prepared for fast point tests only if at least this many rows of a block must be tested.
 pub(super) const PREPARE_MIN: usize = 300;
 /// The number of rows that are tested between two checks of the turn's budget.
 pub(super) const PIECE: usize = 256;
@@ -44,8 +44,9 @@ pub struct SpatialSource {
     proposals: Candidates,
     /// The block that is not answered yet.
     asking: Option<BlockCheck>,
-    /// The number of rows from which the predicate is prepared, normally [`PREPARE_MIN`]. Tests lower it, and `piece` from
-    /// [`PIECE`], so that small blocks reach the same code.
+    /// The predicate is prepared for fast point tests only if at least this many rows must be tested. It is normally
+    /// [`PREPARE_MIN`]. Tests lower both this field and `piece` (normally [`PIECE`]), so that small blocks run the same
+    /// code.
     pub(super) prepare_min: usize,
     pub(super) piece: usize,
 }

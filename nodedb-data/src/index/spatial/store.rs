@@ -304,8 +304,8 @@ impl Store {
         self.block(block, |_| true)
     }
 
-    /// Returns the rows of a block that must be tested one by one against a shape with this SRID, such as rows with another
-    /// SRID.
+    /// Returns the rows of a block that need an individual test when the query shape has this SRID. Rows with a different
+    /// SRID are an example.
     pub(super) fn single(&self, block: u16, srid: i32) -> BlockSet {
         let mut rows = self.block(block, |system| system != srid);
         if let Some(odd) = self.odd.block(block) {

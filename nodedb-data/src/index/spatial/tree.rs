@@ -19,7 +19,8 @@ use crate::index::step::{Step, pay};
 use crate::pace::Budget;
 use crate::row_set::RowSet;
 
-/// The number of entries at which the R-tree's tail is sealed into a run. It is as many as can be sorted within a commit.
+/// The maximum number of entries in the R-tree's unsorted tail. A full tail is sorted and packed into a run. The limit
+/// keeps that sort short enough for a commit.
 pub(super) const TAIL_MAX: usize = 512;
 /// Runs of one size that are merged; up to twice as many where more are waiting.
 const MERGE_RUNS: usize = 4;
@@ -151,7 +152,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Merges runs until no merge is due.
+    /// Merges the tree's packed runs in steps, until no more runs need merging.
     pub(super) fn work(&mut self, budget: &Budget) -> Step<()> {
         loop {
             if self.merge.is_none() {
@@ -291,9 +292,9 @@ impl Merge {
 
 /// A search for the R-tree entries whose bounds intersect a query. It may take several turns.
 ///
-/// It finds an entry for every row whose geometry does not change during the search. It reads the tail first, and then the
-/// runs that exist at that point. If the tail is sealed meanwhile, its run is among them, and the new tail holds only
-/// entries that are newer than the search.
+/// It finds an entry for every row whose geometry does not change during the search. It first reads the tail (the newest,
+/// unsorted entries), and then the packed runs that exist at that point. If the tail is packed in the meantime, the search
+/// reads the resulting run. The new tail then holds only entries that are newer than the search.
 pub(super) enum Walk {
     Start,
     Tail {

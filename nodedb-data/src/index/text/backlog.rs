@@ -166,8 +166,8 @@ impl Backlog {
         self.tasks.push_back(Task::Read(reading));
     }
 
-    /// Discards the progress of the current change, so that it starts again. The tail must be sealed, because it may have
-    /// postings of a row that is not live in it.
+    /// Discards the progress of the current change, so that it is applied again from the start. The index's tail (its
+    /// in-memory part) must be sealed, because it may hold postings of the half-indexed row.
     pub(super) fn restart(&mut self) {
         let again = match self.tasks.pop_front() {
             None | Some(Task::Unlink(_)) => return,

@@ -61,7 +61,7 @@ impl Weights {
         })
     }
 
-    /// The score of a document from the frequencies of the scored terms.
+    /// Computes the BM25 score of a document from its length and the frequencies of the scored terms.
     #[inline]
     pub(super) fn score(&self, length: u32, frequencies: impl Iterator<Item = u32>) -> f64 {
         let norm = K1 * (1.0 - B + B * f64::from(length) / self.mean_length);
@@ -90,8 +90,8 @@ impl Curve {
         self.limit * frequency / (frequency + self.base + self.slope * f64::from(length))
     }
 
-    /// Returns an upper bound of the term's score, for postings with at most `frequency` and with at least `ratio` tokens
-    /// of document length per occurrence.
+    /// Returns an upper bound of the term's BM25 score. It holds for postings whose frequency is at most `frequency`, and
+    /// whose document length divided by frequency is at least `ratio`.
     #[inline]
     pub(super) fn bound(&self, (frequency, ratio): (f64, f64)) -> f64 {
         self.limit * frequency / (frequency + self.base + self.slope * ratio * frequency)

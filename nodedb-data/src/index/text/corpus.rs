@@ -25,7 +25,8 @@ use crate::index::step::{Step, pay};
 use crate::pace::Budget;
 use crate::row_set::RowSet;
 
-/// The tuning limits of a full-text index: the size of the tail, the growth of runs, and the work of one write.
+/// The tuning limits of a full-text index: the size of its in-memory tail, the merging of its sorted runs, and the work of
+/// one write.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     pub(super) tail_documents: usize,
@@ -145,7 +146,8 @@ impl Corpus {
         self.nulls.insert(surrogate);
     }
 
-    /// Adds a row's document. The postings of its tokens must already be in the tail.
+    /// Adds a row's document to the tail (the writable part of the full-text index). The postings of the document's tokens
+    /// must already be there.
     pub(super) fn put(&mut self, surrogate: u32, document: Box<[u8]>) {
         self.length += u64::from(Document::new(&document).length());
         self.documents.insert(surrogate);
@@ -177,8 +179,8 @@ impl Corpus {
         }
     }
 
-    /// Removes a row if it is in the index. If its document was in the tail, returns the document, and the caller must
-    /// unlink its tokens.
+    /// Removes a row from the full-text index, if it is there. Returns the row's document if it was in the tail (the
+    /// writable part). The caller must then unlink the document's tokens from the row.
     pub(super) fn remove(&mut self, surrogate: u32) -> Step<Option<Box<[u8]>>> {
         if self.nulls.remove(surrogate) {
             self.sets_id = None;
@@ -197,7 +199,8 @@ impl Corpus {
         Ok(self.tail().take(surrogate))
     }
 
-    /// Seals the tail and starts a new one, unless the tail is empty. A half-applied change must be restarted afterwards.
+    /// Seals the tail (the writable part of the index) and starts a new one. Does nothing if the tail is empty. A
+    /// half-applied change must be restarted afterwards.
     pub(super) fn seal(&mut self) {
         if !self.tail().is_empty() {
             self.parts.push(new_tail(&self.pages));
@@ -241,7 +244,7 @@ impl Corpus {
         }
     }
 
-    /// Runs that may be merged with others.
+    /// Returns the sorted runs of the full-text index that are small enough to be merged.
     pub(super) fn small_runs(&self) -> impl Iterator<Item = &Rc<Part>> {
         let is_small = |part: &&Rc<Part>| {
             part.documents() <= MERGED_DOCUMENTS_MAX && part.ids() <= MERGED_TOKENS_MAX
@@ -292,8 +295,8 @@ impl Corpus {
         self.sets_id = None;
     }
 
-    /// Returns the snapshot part with the index's row sets. Set 0 has the rows without a document, and set i has the live
-    /// rows of sealed part i.
+    /// Returns the snapshot part that stores the index's row sets. Set 0 has the rows without a document. Each further set
+    /// has the live rows of one sealed part of the index, in order.
     pub(super) fn saved_sets(&mut self) -> SnapshotPart {
         let id = *self.sets_id.get_or_insert_with(|| self.pages.part_id());
         let live: Vec<_> = self
@@ -330,7 +333,7 @@ impl Corpus {
         self.retired.append(&mut self.parts);
     }
 
-    /// Drops the retired parts that no reader or checkpoint holds.
+    /// Frees the retired parts of the full-text index, in steps. It skips parts that a reader or a checkpoint still holds.
     pub(super) fn dismantle(&mut self, budget: &Budget) -> Step<()> {
         while let Some(at) = self
             .retired

@@ -186,7 +186,7 @@ fn frequency(positions: &[u8]) -> u32 {
     positions.iter().filter(|byte| **byte & 0x80 == 0).count() as u32
 }
 
-/// Writes a document, token by token in ascending ids.
+/// Encodes a document of the full-text index. Its tokens must be added in ascending order of their ids.
 #[derive(Default)]
 pub(super) struct Encoder {
     length: u32,
@@ -240,7 +240,7 @@ impl Encoder {
         self.length += frequency(positions);
     }
 
-    /// Appends the document to `to` and begins another.
+    /// Appends the encoded document to `to`, and resets the encoder for the next document.
     pub(super) fn finish(&mut self, to: &mut Vec<u8>) {
         let wide = self.positions.len() > usize::from(u16::MAX);
         let count = self.ids.len() as u32 | if wide { WIDE } else { 0 };

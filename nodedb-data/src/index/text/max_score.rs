@@ -79,7 +79,7 @@ impl Best {
 
 /// The inputs of a MaxScore ranking: the terms, their weights and the allowed rows.
 pub(super) struct Request<'a> {
-    /// The [prefixes](postings::key_prefix) of the scored terms.
+    /// The [key prefixes](postings::key_prefix) under which the postings of the scored terms are stored.
     pub(super) keys: &'a [Vec<u8>],
     pub(super) weights: &'a Weights,
     pub(super) allowed: &'a RowSet,
@@ -87,7 +87,7 @@ pub(super) struct Request<'a> {
     pub(super) needs_all: bool,
 }
 
-/// A ranking in progress.
+/// The state of a running top-k full-text ranking with the MaxScore algorithm.
 pub(super) struct MaxScore {
     /// The parts that are left; the last one is under way.
     parts: Vec<Rc<Part>>,

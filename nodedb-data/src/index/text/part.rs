@@ -38,7 +38,7 @@ pub(super) enum Body {
     Run(Box<Run>),
 }
 
-/// The position of the part that has a row's document.
+/// Returns the position in `parts` of the index part that holds the row's current document, if any.
 pub(super) fn part_of(parts: &[Rc<Part>], row: u32) -> Option<usize> {
     parts
         .iter()
@@ -74,8 +74,9 @@ impl Part {
         }
     }
 
-    /// Whether postings may name rows that are not live. A tail may have those of a row that is half indexed.
-    /// A run's postings are written after its documents, so they name no other rows than those.
+    /// Whether this part's postings may refer to rows that are not live in it. In a tail this is always possible, because a
+    /// row may be half indexed. In a sorted run it is possible only if some documents are dead, because its postings are
+    /// written after its documents and refer to no other rows.
     pub(super) fn may_have_dead_rows(&self) -> bool {
         !self.is_run() || self.documents() != self.live.borrow().len()
     }
@@ -115,7 +116,7 @@ impl Part {
         }
     }
 
-    /// The ids of the tokens with a stem, ascending.
+    /// Returns the ids of the tokens that have this stem, in ascending order.
     pub(super) fn of_stem(&self, stem: &str) -> Step<Vec<u32>> {
         let mut ids = match &self.body {
             Body::Tail(tail) => tail.borrow().stems.get(stem).to_vec(),
@@ -174,8 +175,8 @@ impl Part {
         Ok(seen.ok_or_else(|| malformed("a live row has no document"))?)
     }
 
-    /// Returns the record that follows `record` in one of the part's tables, or the first record. A tail builds the records
-    /// that its run would have, but with its own token ids.
+    /// Returns the record that follows `record` in the part's table `kind`, or the first record if `record` is `None`. An
+    /// in-memory tail has no tables, so it builds the record on demand, with its own token ids.
     pub(super) fn after(&self, kind: Kind, record: Option<&Record>) -> Step<Option<Record>> {
         match &self.body {
             Body::Run(run) => run.table(kind).after(record),

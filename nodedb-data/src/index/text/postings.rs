@@ -41,7 +41,8 @@ pub(super) fn units(postings: usize) -> u32 {
     1 + (postings / POSTINGS_PER_UNIT) as u32
 }
 
-/// The first row of the window that holds a row.
+/// Returns the first row id of the window that contains `row`. A window is the range of row ids that one postings record
+/// covers.
 pub(super) fn window_of(row: u32) -> u32 {
     row >> WINDOW_BITS << WINDOW_BITS
 }
@@ -58,7 +59,8 @@ pub(super) fn key(prefix: &[u8], first: u32) -> Vec<u8> {
     [prefix, &(first >> WINDOW_BITS).to_be_bytes()].concat()
 }
 
-/// Splits the key of a postings record into the stem's key in the table of stems and the first row of the window.
+/// Splits the key of a postings record in two. Returns the stem's key, as the table of stems uses it, and the first row id
+/// that the record covers.
 pub(super) fn split_key(key: &[u8]) -> (&[u8], u32) {
     match key.split_last_chunk() {
         Some(([stem @ .., _], window)) => (stem, u32::from_be_bytes(*window) << WINDOW_BITS),
@@ -66,7 +68,8 @@ pub(super) fn split_key(key: &[u8]) -> (&[u8], u32) {
     }
 }
 
-/// Sorts the concatenated lists of several tokens or parts, and adds up the postings of each row.
+/// Sorts postings by row, and merges the postings of each row into one by adding their frequencies. The input is the
+/// concatenated lists of several tokens or index parts.
 pub(super) fn combine(postings: &mut Vec<Posting>) {
     // The stable sort merges the ascending stretches that it finds.
     postings.sort_by_key(|posting| posting.row);
@@ -77,8 +80,8 @@ pub(super) fn combine(postings: &mut Vec<Posting>) {
     });
 }
 
-/// Encodes postings as the value of a record and appends it to `out`. They must lie in one window and ascend by row. An
-/// empty list appends nothing.
+/// Encodes postings as the value of a record and appends it to `out`. They must ascend by row and lie in one window (the
+/// range of row ids that a record covers). An empty list appends nothing.
 pub(super) fn encode(postings: &[Posting], out: &mut Vec<u8>) {
     if postings.is_empty() {
         return;
@@ -114,7 +117,7 @@ pub(super) fn encode(postings: &[Posting], out: &mut Vec<u8>) {
     }
 }
 
-/// The postings of one stem in one window, read in place from the value of a record.
+/// The postings of one stem within one window (range) of row ids, read in place from the value of a record.
 #[derive(Clone, Copy, Default)]
 pub(super) struct List<'a> {
     blocks: &'a [[u8; 8]],
@@ -168,14 +171,15 @@ impl<'a> List<'a> {
         self.blocks.len()
     }
 
-    /// The offset of a block's last row.
+    /// Returns the row of the last posting in a block, as an offset from the first row id of the list's window.
     #[inline]
     pub(super) fn last(&self, block: usize) -> u16 {
         let [low, high, ..] = self.blocks[block];
         u16::from_le_bytes([low, high])
     }
 
-    /// Returns an upper bound of the frequencies in a block, and a lower bound of the document length per occurrence.
+    /// Returns two bounds for the postings in a block: an upper bound of the term frequency, and a lower bound of document
+    /// length divided by frequency.
     #[inline]
     pub(super) fn extremes(&self, block: usize) -> (f64, f64) {
         let [_, _, low, high, ratio @ ..] = self.blocks[block];
@@ -200,7 +204,8 @@ impl<'a> List<'a> {
         }
     }
 
-    /// The position of the posting with an offset, if the block has it.
+    /// Searches a block for the posting of the row at `offset` in the window. Returns its position in the list, or `None`
+    /// if the block does not have it.
     #[inline]
     pub(super) fn find(&self, block: usize, offset: u16) -> Option<usize> {
         let offsets = &self.offsets[block * BLOCK..self.len().min((block + 1) * BLOCK)];
@@ -223,7 +228,8 @@ impl<'a> List<'a> {
         }
     }
 
-    /// The postings whose rows are among `live`. The window begins with row `first`.
+    /// Iterates over the postings whose rows are in `live`. `first` is the row id to which the list's row offsets are
+    /// relative.
     pub(super) fn live(self, first: u32, live: &'a RowSet) -> impl Iterator<Item = Posting> {
         let live = live.block((first >> 16) as u16);
         (0..self.len()).filter_map(move |at| {

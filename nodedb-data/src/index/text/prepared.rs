@@ -17,8 +17,8 @@ pub(super) struct Prepared {
     pub(super) written: Arc<Query>,
     pub(super) compiled: Compiled,
     pub(super) analyzer: Rc<Analyzer>,
-    /// The [key prefixes](postings::key_prefix) of the scored terms. `None` unless the postings have the frequencies of all
-    /// these terms.
+    /// The [key prefixes](postings::key_prefix) of the scored terms. `None` if the frequency of any of these terms cannot
+    /// be read from postings.
     pub(super) keys: Option<Vec<Vec<u8>>>,
 }
 

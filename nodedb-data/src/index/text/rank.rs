@@ -73,8 +73,8 @@ impl TextRanking {
         })
     }
 
-    /// Tries to make the ranking itself leave out the rows that do not match `condition`, without building a row set.
-    /// Returns whether it does.
+    /// Tries to push `condition` into the ranking, so that the ranking skips rows that do not match and no row set is
+    /// needed. Returns true if it succeeded.
     pub(super) fn restrict(&mut self, condition: &Prepared) -> bool {
         let is_same = self.query.written == condition.written;
         let required = self.query.required().filter(|_| is_same);
@@ -96,7 +96,7 @@ impl TextRanking {
         Ok(self.weights()?.score(found.length, frequencies))
     }
 
-    /// The statistics of one document, from its columns.
+    /// Computes the BM25 statistics of a single document from the texts of its columns.
     pub(super) fn statistics_of(&self, columns: &[&str]) -> TextStatistics {
         let query = &self.query.compiled;
         let found = query.occurrences(columns, &self.query.analyzer);

@@ -42,7 +42,7 @@ impl Rows {
         &all[all.partition_point(|posting| posting.row < row)..]
     }
 
-    /// Adds a posting, or replaces that of its row.
+    /// Adds a posting. If its row already has a posting, the new one replaces it.
     pub(super) fn insert(&mut self, new: Posting) {
         match self {
             Rows::One(only) => {

@@ -18,7 +18,7 @@ use crate::row_set::RowSet;
 /// Up to so many rows of a block are taken one by one.
 const FEW: usize = 8;
 
-/// Identifies one of the four tables of a run.
+/// Identifies one of the four tables in a sorted run of the full-text index.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Tokens,
@@ -42,8 +42,8 @@ impl Run {
         &mut self.0[kind as usize]
     }
 
-    /// Appends the snapshot entry of page `at`, counted across all tables of the run: the table number (1 byte) and the
-    /// page's description. Returns false if `at` is past the last page.
+    /// Appends the snapshot entry of one page to `out`: the table number (1 byte) and the page's description. `at` numbers
+    /// the pages across all tables of the run. Returns false if `at` is past the last page.
     pub(super) fn write_page(&self, mut at: usize, out: &mut Vec<u8>) -> bool {
         for (kind, table) in (0..).zip(&self.0) {
             if at < table.pages() {

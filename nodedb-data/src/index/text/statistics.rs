@@ -35,7 +35,8 @@ pub(super) struct Counting {
 }
 
 impl Counting {
-    /// Counts the documents of the stems with these [prefixes](postings::key_prefix).
+    /// Counts the document frequency of each stem. `keys` has the [key prefixes](postings::key_prefix) of the stems'
+    /// postings.
     pub(super) fn add_stems(
         &mut self,
         keys: &[Vec<u8>],
@@ -97,7 +98,7 @@ impl Counting {
         Ok(())
     }
 
-    /// Counts the documents among the rows of `of`, and their tokens.
+    /// Adds the documents of the rows in `of` to the BM25 statistics: their number and their total length in tokens.
     pub(super) fn add_documents(
         &mut self,
         terms: &Terms,

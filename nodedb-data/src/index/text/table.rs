@@ -120,7 +120,7 @@ impl Content for TablePage {
     }
 }
 
-/// A record, which keeps its page in memory.
+/// One key and value from a sorted table of the full-text index. It keeps its page in memory while it exists.
 #[derive(Clone)]
 pub(super) struct Record {
     page: Rc<TablePage>,
@@ -140,8 +140,8 @@ impl Record {
         }
     }
 
-    /// Moves this record forward to the one with `key`, if that is in the same page and not before it. Returns whether it
-    /// was found.
+    /// Searches the current page for `key`, from this record onwards, and moves to the record that has it. Returns whether
+    /// the key was found.
     pub(super) fn advance_to(&mut self, key: &[u8]) -> bool {
         let (page, wanted) = (&self.page, head(key));
         let mut behind = self.at..page.heads.len();
@@ -300,8 +300,8 @@ impl Table {
             .transpose()
     }
 
-    /// Returns the first record whose key begins with `prefix`, or the next such record after `after`. No key may equal the
-    /// prefix, and no such record may span several pages.
+    /// Returns the first record whose key begins with `prefix`. If `after` is given, returns the next such record instead.
+    /// No key may equal the prefix, and a matching record must not span several pages.
     pub(super) fn with_prefix(
         &self,
         prefix: &[u8],
@@ -338,8 +338,8 @@ impl Table {
         self.first_numbers.len()
     }
 
-    /// Appends the snapshot entry of a page: its id (4 bytes), the number of records up to its end (4), the length of its
-    /// first key (2) and that key.
+    /// Appends the snapshot entry of page `at` to `out`: the page id (4 bytes), the number of records in this and all
+    /// earlier pages (4), the length of the page's first key (2), and that key.
     pub(super) fn write_page(&self, at: usize, out: &mut Vec<u8>) {
         let (key, _) = self.first_keys.get(at);
         out.extend(self.pages.ids()[at].0.to_le_bytes());

@@ -152,7 +152,7 @@ impl Tail {
         self.documents.get(&surrogate).map(|bytes| &**bytes)
     }
 
-    /// The first row above `after` that has a document here.
+    /// Returns the first row above `after` that has a document in the tail.
     pub(super) fn next_document(&self, after: Option<u32>) -> Option<u32> {
         let from = match after {
             Some(after) => Bound::Excluded(after),
@@ -166,7 +166,7 @@ impl Tail {
         self.documents.is_empty() && self.tokens() == 0
     }
 
-    /// Heap bytes, roughly. The postings take about twice as much as the documents.
+    /// The approximate heap memory of the tail, in bytes. The postings take about twice as much as the documents.
     pub(super) fn bytes(&self) -> usize {
         self.tokens() * TOKEN_BYTES
             + 2 * self.text_bytes

@@ -48,7 +48,7 @@ impl Ids {
     }
 }
 
-/// The terms of one query.
+/// The terms of one full-text query, with the tokens and rows that they match in the index.
 #[derive(Default)]
 pub(super) struct Terms {
     list: Vec<Term>,
@@ -142,8 +142,8 @@ impl Terms {
         )
     }
 
-    /// Calls `see` with the position of the part that has a row's document, and with that document. Returns `None` if the
-    /// row has no document.
+    /// Looks up a row's document and passes it to `see`, together with the position of the index part that holds it.
+    /// Returns `None` if the row has no document.
     pub(super) fn document<T>(
         &self,
         row: u32,

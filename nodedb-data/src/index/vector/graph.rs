@@ -43,10 +43,10 @@ pub(super) struct Sets {
     /// The rows that wait to be inserted into the graph. A node is also in this set during its insertion, or if it needs
     /// better links.
     pub unlinked: RowSet,
-    /// Former nodes whose vector was deleted or replaced, and which no sweep has removed yet. The set is disjoint from
-    /// `nodes`.
+    /// The rows whose vector was deleted or replaced, but whose old node has not been removed from the HNSW graph yet. The
+    /// set is disjoint from `nodes`.
     pub stale: RowSet,
-    /// Stale rows that have a new vector.
+    /// The rows that have a new vector while their old, stale node is still in the HNSW graph.
     pub moved: RowSet,
 }
 
@@ -55,12 +55,12 @@ impl Sets {
         [&self.nodes, &self.unlinked, &self.stale, &self.moved]
     }
 
-    /// Whether a search can find the row.
+    /// Whether a vector search can find the row, because it is a graph node or waits to become one.
     pub(super) fn covers(&self, row: u32) -> bool {
         self.nodes.contains(row) || self.unlinked.contains(row) || self.moved.contains(row)
     }
 
-    /// The cost of one operation on the whole sets, in work units.
+    /// The cost in work units of one set operation over all of these row sets.
     pub(super) fn units(&self) -> u32 {
         let blocks: usize = self.all().map(|set| set.blocks().count()).iter().sum();
         BLOCK_OPERATION * blocks as u32
@@ -73,7 +73,8 @@ impl Sets {
 
 pub(super) struct Graph {
     pub options: Options,
-    /// The entry point of searches: a node of the highest level, unless it has become stale.
+    /// The node at which searches of the HNSW graph start. It is a node of the highest level, but it may have become stale
+    /// (its vector deleted or replaced).
     pub entry: u32,
     /// The number of nodes added or removed since startup.
     pub changes: u64,
@@ -114,7 +115,7 @@ impl Graph {
         self.sets.nodes.contains(self.entry)
     }
 
-    /// The highest level of a row's node.
+    /// Returns the highest level of the HNSW graph on which the row's node appears.
     pub(super) fn level_of(&self, row: u32) -> usize {
         let ratio = self.options.m.max(LEVEL_RATIO_MIN) as u64;
         let hash = xxh3_64(&row.to_le_bytes()).max(1);
@@ -186,7 +187,8 @@ impl Graph {
         }
     }
 
-    /// Makes every node stale and moved, so that the graph is built again.
+    /// Forces a rebuild of the HNSW graph. It marks every node as stale and moved, as if the node's vector had been
+    /// replaced.
     pub(super) fn discard(&mut self) {
         self.changes += self.sets.nodes.len();
         let sets = self.sets_mut();

@@ -74,7 +74,8 @@ impl Linker {
             || self.should_sweep(graph, false)
     }
 
-    /// Runs the current job, or else the next one, to completion. Returns false if there is no job.
+    /// Runs one background job of the HNSW graph to completion: an insertion, or a removal of stale nodes. It resumes the
+    /// current job if there is one. Returns false if there is no job.
     pub(super) fn run_job(
         &mut self,
         points: &Points,

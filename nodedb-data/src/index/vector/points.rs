@@ -64,7 +64,7 @@ impl Points {
     }
 }
 
-/// Measures the distances from one vector to rows.
+/// Measures the distances from one fixed vector to the vectors of indexed rows.
 pub(super) struct Ruler {
     pub probe: Probe,
     pub codes: Option<CodeProbe>,
@@ -125,8 +125,8 @@ impl Ruler {
         Ok(found.map(|(page, slot)| Near::new(self.probe.distance(page.field(0, slot)), row)))
     }
 
-    /// Copies a row's vector into `vector`, and returns false if it has none. It decodes the quantized code instead if that
-    /// is precise enough at this distance, because the full vector may not be in memory.
+    /// Copies a row's vector into `vector`. Returns false if the row has none. If the quantized code is precise enough at
+    /// the row's distance, the code is decoded instead, because the full vector may not be in memory.
     pub(super) fn read(&self, points: &Points, row: u32, vector: &mut [f32]) -> Step<bool> {
         let code = self.code(points, row)?;
         let Some((page, slot)) = code.filter(|code| self.estimate(code, true).is_some()) else {
@@ -139,7 +139,7 @@ impl Ruler {
     }
 }
 
-/// A row and its distance in one number, which sorts the nearest first and NaN last.
+/// A row id and its distance, packed into one integer. Sorting puts the nearest row first and NaN distances last.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Near(u64);
 

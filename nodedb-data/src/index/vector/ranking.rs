@@ -65,8 +65,8 @@ impl VectorRanking {
         }
     }
 
-    /// Lets the ranking leave out rows with a score above `score`. A graph search ignores this bound, because its path to
-    /// the query leads through such rows.
+    /// Allows the vector ranking to leave out rows whose score is above `score`. A search of the HNSW graph ignores this
+    /// bound, because it must pass through such rows to reach the nearest ones.
     pub(super) fn confine(&mut self, score: f64) {
         self.confined = Some(score);
     }

@@ -172,7 +172,7 @@ impl<const N: usize> Records<N> {
         row - row % self.page_rows
     }
 
-    /// Returns the first row at or after `from` for which a page exists.
+    /// Returns the first row id at or after `from` that lies in the range of an existing page.
     pub(super) fn next_covered(&self, from: u32) -> Option<u32> {
         let (first, _) = self.directory.ceiling(self.first_of(from))?;
         Some(first.max(from))
@@ -196,7 +196,8 @@ impl<const N: usize> Records<N> {
         Ok(page.zip(slot))
     }
 
-    /// Starts to read the next `count` pages that hold rows of `rows`, after the page of the row `from`.
+    /// Starts to read ahead up to `count` pages after the page of row `from`. Only pages that hold a row in `rows` are
+    /// read.
     pub(super) fn read_ahead(&self, from: u32, rows: &RowSet, count: usize) {
         let next = |row: &u32| {
             rows.next_after(Some(self.first_of(*row).saturating_add(self.page_rows - 1)))

@@ -113,7 +113,7 @@ impl ExactScan {
         }
     }
 
-    /// Creates a scan that finds the best `k` of all allowed rows.
+    /// Creates an exact nearest-neighbour scan that finds the `k` nearest rows in `allowed`.
     pub(super) fn of_all(
         probe: &Probe,
         allowed: &RowSet,
@@ -125,7 +125,8 @@ impl ExactScan {
         ExactScan::new(codes, confined)
     }
 
-    /// Ranks the next allowed rows, as many as the turn allows, and sorts the best at the end.
+    /// Continues the exact nearest-neighbour scan until the turn's budget is used up. Once all allowed rows are ranked,
+    /// returns the best rows in sorted order.
     pub(super) fn run(
         &mut self,
         (index, probe): (&Points, &Probe),

@@ -36,8 +36,8 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// Starts a selection of at most `links_max` links among the rows `unmeasured`. Rows that are not nodes of the graph
-    /// are ignored.
+    /// Starts to choose at most `links_max` links for an HNSW node. `unmeasured` lists the candidate rows, whose distances
+    /// are not known yet. Rows that are not nodes of the graph are ignored.
     pub(super) fn new(links_max: usize, unmeasured: Vec<u32>) -> Selection {
         Selection {
             links_max,
@@ -53,8 +53,8 @@ impl Selection {
         }
     }
 
-    /// Adds candidates whose distances are already known. They must have been measured with the ruler that the selection
-    /// uses.
+    /// Adds link candidates whose distances are already known. The distances must come from the same [`Ruler`] that the
+    /// selection uses.
     pub(super) fn with_measured(mut self, measured: &[Near]) -> Selection {
         self.candidates.extend(measured);
         self

@@ -61,7 +61,7 @@ impl Sweep {
         }
     }
 
-    /// The number of stale nodes that this sweep removes.
+    /// The number of stale nodes (deleted or replaced vectors) that this pass removes from the HNSW graph.
     pub(super) fn rows(&self) -> u64 {
         self.stale.len()
     }

@@ -18,7 +18,7 @@ use crate::index::step::Step;
 /// Nodes whose codes are prefetched together and measured in one step.
 const BATCH: usize = 32;
 
-/// The parameters that say which nodes the search of one graph level looks for.
+/// The parameters for searching one level of the HNSW graph: how many nearest nodes to keep, and which nodes to accept.
 #[derive(Clone, Copy)]
 pub(super) struct Goal<F> {
     pub ef: usize,
@@ -66,7 +66,7 @@ impl Walk {
         }
     }
 
-    /// The nearest accepted nodes of this level, in any order.
+    /// Returns the nearest nodes that the search has found on the current level and that pass its filter, in any order.
     pub(super) fn found(&self) -> &[Near] {
         self.best.as_slice()
     }

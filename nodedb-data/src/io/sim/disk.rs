@@ -7,7 +7,7 @@ use super::{Fault, Rng, TearVariant};
 use crate::io::buf::ALIGNMENT;
 use crate::io::{Create, FileId, IoError, IoErrorKind, IoOp, IoValue, OpenMode, Stage};
 
-/// The unit that is written whole or not at all, bytes.
+/// The size in bytes of a simulated disk sector. A sector is written completely or not at all.
 pub const SECTOR: usize = 512;
 
 type Outcome = Result<IoValue, IoError>;
@@ -224,7 +224,7 @@ impl Disk {
         self.new_run();
     }
 
-    /// Ends the present run and begins the next.
+    /// Resets the simulated disk for a restart: clears its injected faults and increments the restart counter.
     pub(super) fn new_run(&mut self) {
         for inode in self.inodes.values_mut() {
             inode.sync_failed = false;

@@ -51,7 +51,7 @@ impl TearVariant {
     ];
 }
 
-/// A fault that hits one numbered operation.
+/// A fault that a test injects into one operation of the simulated disk, chosen by the operation's number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
     /// The operation fails with EIO. If it is a sync, every later sync of that file also fails until the restart.
@@ -108,8 +108,8 @@ impl SimDisk {
         self.disk.borrow().halted
     }
 
-    /// Starts the machine again: unsynced state is resolved as `variant` says, faults of the last
-    /// run are forgotten and its [`SimIo`]s stay dead.
+    /// Restarts the simulated machine. `variant` decides which unsynced changes survive. Injected faults are cleared, and
+    /// [`SimIo`]s from before the restart no longer work.
     pub fn restart(&self, variant: TearVariant) {
         self.disk.borrow_mut().restart(variant);
     }

@@ -101,12 +101,13 @@ fn truth(values: &ArrayRef) -> Result<BooleanBuffer> {
     })
 }
 
-/// The conditions that a grouping tests on batches of rows, each with the position of its source in the query.
+/// The filter conditions that a partial aggregation tests on batches of rows. Each is stored with its position among the
+/// query's sources (predicates).
 pub(super) struct Conditions(Vec<(usize, Computed)>);
 
 impl Conditions {
-    /// Creates the conditions for `sources`, which must be expressions, and adds their columns to `inputs`. `part` may be
-    /// the part of any shard.
+    /// Creates the filter conditions for the query's predicates at the positions `sources`, and adds the columns that they
+    /// read to `inputs`. The predicates must be row-wise expressions. `part` may belong to any shard.
     pub(super) fn new(
         sources: &[usize],
         part: &Part,
@@ -170,8 +171,8 @@ pub(super) struct Groups<'a> {
 }
 
 impl<'a> Groups<'a> {
-    /// Creates the state for a grouping. `tested` lists the expression sources that must all be true for a row to count.
-    /// `part` may be the part of any shard.
+    /// Creates the state of a partial aggregation. `tested` has the positions of the query's row-wise predicates that a row
+    /// must satisfy to be aggregated. `part` may belong to any shard.
     pub(super) fn new(
         cx: &'a Context,
         grouping: &Grouping,

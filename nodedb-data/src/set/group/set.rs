@@ -37,8 +37,8 @@ pub(super) struct GroupingSet {
 }
 
 impl GroupingSet {
-    /// Creates an empty grouping set. `types` are the types of the values that the keys and aggregates refer to by
-    /// position.
+    /// Creates a grouping set without any groups. `keys` and the aggregates in `asked` refer to input values by position,
+    /// and `types` has the type of each input value.
     pub(super) fn new(
         number: Option<i32>,
         keys: &[usize],
@@ -77,7 +77,7 @@ impl GroupingSet {
         })
     }
 
-    /// Adds one or more rows to their groups. `values` has an array for each value of the grouping.
+    /// Adds one or more rows to their groups. `values` has one array for each input value that the keys and aggregates use.
     pub(super) async fn add(
         &mut self,
         cx: &Context,

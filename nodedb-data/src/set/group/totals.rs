@@ -245,7 +245,7 @@ impl Totals {
         Ok(())
     }
 
-    /// About how many bytes the values of a group take in a batch.
+    /// Estimates the size in bytes of one group's partial aggregate in an output batch.
     pub(super) fn width(&self, group: usize) -> usize {
         match &self.state {
             State::Texts(best, _) => best[group].len() + 4,
@@ -254,7 +254,7 @@ impl Totals {
         }
     }
 
-    /// The values of some groups.
+    /// Returns the partial aggregates of a range of groups as an Arrow array.
     pub(super) fn values(&self, groups: Range<usize>) -> Result<ArrayRef> {
         let known = &self.known[groups.clone()];
         let nulls = match known.iter().all(|known| *known) {

@@ -77,9 +77,9 @@ impl RowGroupBuilder {
             && (all == 1 || self.gathered + bytes < GATHERED_BYTES_MAX)
     }
 
-    /// Appends up to [`PUSHED_MAX`] rows, each with its ordinal within the id range. The ordinals must follow those
-    /// appended before. `added` has the values of columns that were added after a row was written. Fails with XX001 if a
-    /// row does not match the table's definition, and the builder is then unusable.
+    /// Appends up to [`PUSHED_MAX`] rows, each with its ordinal (its position within the id range). The ordinals must be
+    /// greater than all earlier ones. `added` has the values of columns that were added after a row was written. Fails with
+    /// XX001 if a row does not match the table's definition, and the builder is then unusable.
     pub fn push(
         &mut self,
         rows: &[(u32, Version<'_>)],
@@ -190,7 +190,7 @@ fn put_ordinals(ordinals: &[u32], out: &mut Vec<u8>) -> u32 {
 
 /// Encodes a row group column by column.
 pub struct Encoder {
-    /// The first ordinal of the row group, relative to the start of its id range.
+    /// The position of the row group's first row within its id range.
     pub(super) first: u32,
     pub(super) ordinals: u32,
     pub(super) rows: u32,
@@ -201,7 +201,7 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// Encodes a column; false when there is none left.
+    /// Encodes the next column of the row group. Returns false if no column is left.
     pub fn step(&mut self) -> bool {
         let Some((number, column)) = self.columns.next() else {
             return false;

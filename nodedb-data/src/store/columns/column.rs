@@ -437,7 +437,8 @@ impl<'a> Column<'a> {
         POWERS[self.digits]
     }
 
-    /// Returns the exceptions of a decimal-encoded column from position `at` on, each as its position and its raw bits.
+    /// Returns the values of a decimal-encoded column that do not fit that encoding (the exceptions), from position `at`
+    /// on. Each is returned as its position and its raw floating-point bits.
     pub fn exceptions_from(&self, at: usize) -> impl Iterator<Item = (usize, i64)> + use<'a> {
         let exceptions = &self.rest[..self.count * EXCEPTION_BYTES];
         let (exceptions, _) = exceptions.as_chunks::<EXCEPTION_BYTES>();

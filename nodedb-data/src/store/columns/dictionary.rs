@@ -54,12 +54,13 @@ impl DictionaryBuilder {
         self.ends.len()
     }
 
-    /// Whether all words are shorter than 256 bytes, so that the dictionary is encoded in the short form.
+    /// Whether all texts in the dictionary are shorter than 256 bytes. If so, the dictionary uses the compact encoding with
+    /// one-byte lengths.
     pub fn are_short(&self) -> bool {
         self.longest <= usize::from(u8::MAX)
     }
 
-    /// Bytes of the encoded form.
+    /// The size of the encoded dictionary, in bytes.
     pub fn encoded_bytes(&self) -> usize {
         let count = self.count();
         match self.are_short() {
@@ -68,7 +69,8 @@ impl DictionaryBuilder {
         }
     }
 
-    /// An upper bound of the dictionary's encoded size in either form, to within a few bytes.
+    /// An upper bound of the dictionary's encoded size in bytes, whichever encoding it uses. The actual size may exceed it
+    /// by a few bytes.
     pub fn bytes_max(&self) -> usize {
         self.bytes.len() + self.count() * 4
     }
@@ -91,7 +93,7 @@ impl DictionaryBuilder {
         prefetch(self.table.get(place..=place).unwrap_or_default());
     }
 
-    /// Returns the number of a word in the dictionary, and adds the word if it is new. The second argument is the word's
+    /// Returns the dictionary number of the text `word`, and adds the text if it is new. The second argument is the text's
     /// [`hash`].
     #[inline]
     pub fn number_of(&mut self, word: &[u8], hash: u32) -> usize {
@@ -168,7 +170,7 @@ pub struct Dictionary<'a> {
 }
 
 impl<'a> Dictionary<'a> {
-    /// Wraps the encoded dictionary of `count` words at the start of `bytes`.
+    /// Wraps the encoded dictionary at the start of `bytes`, which has `count` texts.
     pub fn new(bytes: &'a [u8], count: usize, are_short: bool) -> Dictionary<'a> {
         let (offsets, lengths) = match are_short {
             true => (count.div_ceil(GROUP), count.next_multiple_of(GROUP)),
@@ -183,7 +185,7 @@ impl<'a> Dictionary<'a> {
         }
     }
 
-    /// Returns the word with this number, which must be less than the number of words.
+    /// Returns the text with the dictionary number `word`, which must be less than the number of texts.
     #[inline]
     pub fn get(&self, word: usize) -> &'a [u8] {
         let offset = |at: usize| u32::from_le_bytes(self.offsets[at]) as usize;

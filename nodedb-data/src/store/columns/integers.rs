@@ -468,7 +468,7 @@ impl<'a> Integers<'a> {
         }
     }
 
-    /// The least and the largest number of a vector.
+    /// Returns the minimum and the maximum of the integers in the bit-packed vector with this number.
     pub fn zone_map(&self, number: usize) -> (i64, i64) {
         let header = self.header(number);
         (u64_at(header, 0) as i64, u64_at(header, 8) as i64)

@@ -110,8 +110,8 @@ impl Columns {
         Ok(())
     }
 
-    /// Returns the rows in row groups that have this hidden key. A row still has the key only if its newest version is in a
-    /// row group.
+    /// Searches the row groups for a hidden key (the generated key of a table without a primary key), and returns the
+    /// matching rows. A match is current only if the row's newest version is in a row group.
     pub fn find_key(&self, key: &[u8]) -> Result<Vec<(i64, Surrogate)>, PageMiss> {
         let Some(key) = number(key) else {
             return Ok(Vec::new());

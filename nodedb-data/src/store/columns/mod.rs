@@ -410,8 +410,8 @@ impl Columns {
         head.is_some_and(|head| head.0.iter().any(|row_group| row_group.contains(ordinal)))
     }
 
-    /// Whether the row's key is stored in its row group instead of the key index. The row's newest version must be in a row
-    /// group.
+    /// Whether the row's key is stored in its row group instead of the key index. Call it only for a row whose newest
+    /// version is in a row group.
     pub fn has_key_of(&self, surrogate: Surrogate) -> bool {
         let (id_range, ordinal) = self.own_ordinal(surrogate);
         let head = self.state.heads.peek(id_range);
@@ -419,7 +419,7 @@ impl Columns {
         row_groups.any(|row_group| row_group.has_keys() && row_group.contains(ordinal))
     }
 
-    /// Whether the row groups of the row's id range extend past the row's ordinal.
+    /// Whether the row groups of the row's id range also cover ids above this row's id.
     pub fn reach_beyond(&self, surrogate: Surrogate) -> bool {
         let (id_range, ordinal) = self.own_ordinal(surrogate);
         self.fill(id_range).end > ordinal + 1
@@ -443,7 +443,7 @@ impl Columns {
         })
     }
 
-    /// The first ordinal after all row groups, or 0 if there are none.
+    /// Returns the first ordinal (the shard's own row number) after all row groups, or 0 if there are none.
     pub fn end(&self) -> u64 {
         let Some(id_range) = self.state.heads.numbers().last() else {
             return 0;
@@ -577,7 +577,8 @@ impl Columns {
         page
     }
 
-    /// Makes the existing row group `page` hold the row's newest version, and removes the row from any other row group.
+    /// Records that the row's newest version is now in the row group whose first page is `page`. It also removes the row
+    /// from any other row group.
     pub fn admit(&mut self, surrogate: Surrogate, page: u32) {
         let (id_range, ordinal) = self.own_ordinal(surrogate);
         let mut head = self.state.heads.change(id_range);
@@ -602,8 +603,8 @@ impl Columns {
         }
     }
 
-    /// Makes the row group `page` hold the newest versions of these rows. They must belong to `id_range` and be in no row
-    /// group yet.
+    /// Records that the newest versions of these rows are now in the row group whose first page is `page`. The rows must
+    /// belong to `id_range` and be in no row group yet.
     pub fn admit_new(&mut self, id_range: u32, page: u32, rows: impl Iterator<Item = Surrogate>) {
         let mut head = self.state.heads.change(id_range);
         let row_group = head.0.iter_mut().find(|row_group| row_group.page == page);
@@ -670,7 +671,7 @@ pub struct RangeUsage {
     pub rows: u64,
     /// The number of rows that the row groups were built with.
     pub row_count: u64,
-    /// The first ordinal after the row groups, relative to the start of the id range.
+    /// The position within the id range at which the row groups end (exclusive).
     pub end: u32,
 }
 

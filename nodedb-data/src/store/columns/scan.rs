@@ -66,9 +66,10 @@ impl RowSelection {
 pub struct ColumnBatch {
     /// The number of requested rows that this batch covers, counted from the first.
     pub rows: usize,
-    /// The covered rows that are not in `arrays` and must be read one by one, as ascending positions in the requested list.
+    /// The rows of this batch that are missing from `arrays` and must be read one by one. They are given as ascending
+    /// positions in the list of requested rows.
     pub others: Vec<usize>,
-    /// The wanted columns of the covered rows, except for the rows in `others`.
+    /// One array for each wanted column, with the values of the batch's rows. The rows in `others` are left out.
     pub arrays: Vec<ArrayRef>,
 }
 
@@ -153,10 +154,11 @@ impl ScanColumn {
 }
 
 impl Columns {
-    /// Reads the wanted columns of the first rows of `ids` that lie in one row group. `ids` ascend,
-    /// and each row is visible to the caller. `None` when none of them is in a row group. `added`
-    /// has the values of columns that are younger than a row group. Fails with XX001 for an invalid
-    /// row group.
+    /// Reads the wanted columns from one row group, for a prefix of the rows in `ids`. Returns `None` if none of the rows
+    /// is in a row group. Fails with XX001 if the row group is invalid.
+    ///
+    /// The ids must ascend, and each row must be visible to the caller. `added` has the values of columns that were added
+    /// after a row group was built.
     pub fn read_many(
         &self,
         ids: &[u32],

@@ -26,8 +26,8 @@ const PIECE: u32 = u32::MAX;
 /// Pieces that are read ahead after a page miss.
 const READ_AHEAD: usize = 8;
 
-/// The list of places whose out-of-line pieces may be unused and wait to be freed. A place is the segment reserved for a
-/// large row's version.
+/// The large rows whose out-of-line values may be unused and are waiting to be freed. Each is identified by the segment
+/// that was reserved for its row version.
 #[derive(Default)]
 pub struct Unused {
     /// Each with the number of its pieces that are freed already.
@@ -42,7 +42,7 @@ impl Unused {
     }
 }
 
-/// Keeps the out-of-line pieces of a large row from being freed until the row's version is stored.
+/// A guard that keeps the out-of-line values of a large row from being freed until the row's version is stored.
 pub struct Reservation {
     pub place: u32,
     unused: Rc<Unused>,
@@ -62,7 +62,8 @@ pub(super) fn is_piece(segments: &PageTable<Segment>, number: u32) -> bool {
     segments.note(number) == Some(PIECE)
 }
 
-/// Removes the out-of-line pieces of a loaded checkpoint that belong to an uncommitted or superseded row version.
+/// Cleans up the segments loaded from a checkpoint. It removes the out-of-line values of uncommitted and superseded row
+/// versions.
 pub(super) fn remove_orphans(segments: &mut PageTable<Segment>) {
     let pieces: Vec<u32> = segments
         .numbers()
@@ -109,7 +110,7 @@ impl RowLog {
         self.segments.put(number, Segment(bytes), PIECE);
     }
 
-    /// Stores the version of a large row in the reserved segment that its stub names.
+    /// Stores a stub (a row version whose long values are out of line) in the segment that was reserved for it.
     pub(super) fn put_stub(&mut self, version: &Version<'_>) -> Location {
         let place = RowView::new(version.row).ok().and_then(|row| row.place());
         let place = place.expect("a stub was checked before it is applied");
@@ -149,7 +150,8 @@ impl RowLog {
         }
     }
 
-    /// Marks as unused the out-of-line pieces, if any, that belong to the freed segment `number`.
+    /// Marks the out-of-line values of the row version in segment `number` as unused, if it has any. That segment has been
+    /// freed.
     pub(super) fn release_pieces(&self, number: u32) {
         if is_piece(&self.segments, segment_of_piece(number, 0)) {
             self.unused.add(number);
@@ -160,8 +162,7 @@ impl RowLog {
         self.unused.clone()
     }
 
-    /// Takes one step of freeing unused out-of-line pieces, which frees at most one piece. Returns false if nothing is left
-    /// to do.
+    /// Frees at most one unused piece of out-of-line values. Returns false if no work is left.
     pub fn free_piece(&mut self) -> bool {
         let Some((place, at)) = self.unused.places.borrow_mut().pop() else {
             return false;

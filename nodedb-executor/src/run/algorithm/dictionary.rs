@@ -99,7 +99,7 @@ impl Dictionary {
         self.keys.get_array_memory_size() + index
     }
 
-    /// The vertex of each key. [`NO_VERTEX`] for NULL and for a key that no vertex has.
+    /// Returns the vertex number for each key, or [`NO_VERTEX`] for a NULL or unknown key.
     pub fn find(&self, keys: &ArrayRef) -> Result<Vec<Vertex>> {
         budget::spend(keys.len());
         let form = comparable(keys, self.key_type)?;

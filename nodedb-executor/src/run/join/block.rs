@@ -14,7 +14,8 @@ pub(super) struct Block {
     pub keys: Vec<Column>,
     /// Marks the rows that can match, because no NULL key prevents it. `None` means that all rows can.
     pub joinable: Option<NullBuffer>,
-    /// This input's operand of each comparison of a mark join. `nulls` says where the operands are NULL.
+    /// For each comparison of a mark join, the values of this input's operand. `nulls` marks the rows in which they are
+    /// NULL.
     pub operands: Vec<Column>,
     pub nulls: Vec<Option<NullBuffer>>,
 }
@@ -54,12 +55,13 @@ impl Block {
         !is_null(&self.joinable, row)
     }
 
-    /// Whether an operand of a comparison is NULL.
+    /// Whether a row has a NULL operand in any comparison of the mark join.
     pub(super) fn has_null_operand(&self, row: usize) -> bool {
         self.nulls.iter().any(|nulls| is_null(nulls, row))
     }
 
-    /// The memory of the keys and operands that do not share their buffers with the rows, in bytes.
+    /// The extra memory in bytes that the join keys and operands use. Buffers that they share with the rows are not
+    /// counted.
     pub(super) fn bytes_beside_rows(&self) -> usize {
         let columns = self.keys.iter().chain(&self.operands);
         let is_shared = |column: &Column| {

@@ -202,7 +202,7 @@ impl Probe<'_> {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Emits the rows of a left block that belong in the result of the join mode, given which rows have a match.
+    /// Emits those rows of a left block that the join mode returns. `found` says which rows have a match.
     pub(super) async fn emit_left(&self, block: &Block, found: &[Found]) -> Result<()> {
         let is_shown = |found: Found| match self.around.program.mode {
             JoinMode::Mark => true,

@@ -114,8 +114,8 @@ impl<'a> Input<'a> {
         rows.clamp(1, steps(cost, self.sizes))
     }
 
-    /// Returns the next rows in buffers of their own. Small batches are concatenated, so that a stored input has few
-    /// blocks.
+    /// Returns the next rows, compacted so that they do not keep larger buffers alive. Small batches are concatenated,
+    /// which keeps the number of stored blocks low.
     pub(super) async fn next_compact(
         &mut self,
         memory: &MemoryReservation,

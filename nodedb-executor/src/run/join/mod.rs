@@ -60,9 +60,8 @@ pub(crate) enum JoinMode {
     LeftAnti,
     RightSemi,
     RightAnti,
-    /// Returns all left rows with an added Boolean column, the mark. The candidates are the right rows that have equal keys
-    /// and pass the filter. The mark is true if `compare` is true for a candidate, otherwise NULL if `compare` is NULL for
-    /// one, and otherwise false.
+    /// Returns all left rows with an added Boolean column, the mark. `compare` is evaluated for each right row that has
+    /// equal keys and passes the filter. The mark is the three-valued `OR` of these results, and false if there are none.
     Mark,
     /// Like `Left`, but fails with 21000 if a left row has more than one match.
     Single,
@@ -132,8 +131,8 @@ pub(crate) struct JoinSpec {
     /// The positions of the columns to output, or `None` for all. Positions count the left and then the right columns. A
     /// semi or anti join has only the columns of its side, and a mark join has the left columns and the mark.
     pub output: Option<Vec<usize>>,
-    /// Whether all right rows must be read before the left input starts, because their keys filter it
-    /// ([`super::key_filter`]).
+    /// Whether all right rows must be read before the left input starts, because their keys are used to filter the left
+    /// input ([`super::key_filter`]).
     pub is_right_first: bool,
 }
 

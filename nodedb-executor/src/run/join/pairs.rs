@@ -10,8 +10,8 @@ use super::program::{Program, Side, Sizes, Source};
 use super::size;
 use super::store::{NONE, Store, place};
 
-/// A list of pairs, each with a row of the left block and the id of a right row. The id [`NONE`] stands for a right row of
-/// NULLs.
+/// A list of row pairs in a join. Each pair has a row of the left block and the id of a right row. The id [`NONE`] stands
+/// for a right row of NULLs.
 #[derive(Default)]
 pub(super) struct Pairs {
     pub left: Vec<u32>,
@@ -105,7 +105,8 @@ impl Gather<'_> {
         sources.iter().map(value).sum()
     }
 
-    /// The columns for some pairs, given by their left rows and right ids.
+    /// Builds the columns `sources` for a list of joined row pairs. `left` has each pair's left row, and `right` the id of
+    /// its right row.
     pub(super) fn columns(
         &self,
         sources: &[Source],

@@ -97,8 +97,8 @@ impl<'a> Probe<'a> {
         })
     }
 
-    /// Finds the matches of a left block's rows and emits the joined rows. With `in_place`, unmatched left rows are emitted
-    /// between them, if the join mode returns such rows.
+    /// Finds the matches of a left block's rows and emits the joined rows. If `in_place` is set and the join mode returns
+    /// unmatched left rows, they are emitted too, in input order.
     pub(super) async fn pairs(
         &mut self,
         block: &Block,
@@ -319,7 +319,8 @@ impl<'a> Probe<'a> {
         Ok(())
     }
 
-    /// Emits the right rows that the join mode returns without a left partner. It is called after the left input has ended.
+    /// Emits the right rows that are output on their own: the matched rows of a right semi join, or the unmatched rows of a
+    /// right, full or right anti join. Call it after the left input has ended.
     pub(super) async fn finish(&self) -> Result<()> {
         let wanted = match self.around.program.mode {
             JoinMode::RightSemi => true,

@@ -23,8 +23,8 @@ use super::{JoinKey, JoinMode, JoinSpec};
 pub(super) struct Sizes {
     /// The maximum number of rows in a block, of pairs that are examined together, and of rows in an output batch.
     pub rows: usize,
-    /// The maximum bytes of a block, of the pairs that are examined together, and of an output batch. A single larger row
-    /// may exceed it.
+    /// The maximum size in bytes of a block, of the row pairs that are examined together, and of an output batch. A single
+    /// larger row may exceed it.
     pub bytes: usize,
     /// The number of hash bits by which an input that does not fit into memory is partitioned. It gives `2^part_bits`
     /// partitions.
@@ -68,21 +68,21 @@ impl Columns {
     }
 }
 
-/// A kept column of one of the inputs.
+/// Identifies a column of a join input, by its side and its position among the columns that the join keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Source {
     pub side: Side,
     pub at: usize,
 }
 
-/// A column of the output.
+/// An output column of a join: a column of one input, or the mark of a mark join.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Output {
     Of(Source),
     Mark,
 }
 
-/// Two kept columns that are compared.
+/// A left and a right column that a join compares, with their type.
 pub(super) struct Operands {
     left: usize,
     right: usize,

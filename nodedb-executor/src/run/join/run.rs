@@ -48,7 +48,7 @@ pub(super) struct Inputs<'a> {
     pub depth: u32,
 }
 
-/// A right block that did not fit into the store, and the error of the attempt.
+/// A block of right rows that did not fit into the join's memory, with the error from the attempt to store it.
 pub(super) struct Refused {
     pub block: Block,
     pub error: DataFusionError,
@@ -174,7 +174,8 @@ impl Run<'_> {
         probe.finish().await
     }
 
-    /// A block of left rows, and the bytes that are charged for it.
+    /// Builds a block from left rows and reserves the memory for probing with it. Returns the block and the number of bytes
+    /// reserved.
     pub(super) fn left_block(&self, rows: Rows) -> Result<(Block, usize)> {
         let block = Block::new(self.around.program, Side::Left, rows).map_err(wrap)?;
         let bytes = self.around.block_bytes(&block);

@@ -106,7 +106,7 @@ pub(super) struct Spatial {
 }
 
 impl Spatial {
-    /// The column of one side's shapes.
+    /// Returns the position of the column that holds the shapes of one join side.
     pub(super) fn shapes(&self, side: Side) -> usize {
         self.arguments[usize::from(self.arguments[0].side != side)].at
     }
@@ -144,7 +144,7 @@ fn srid_of(ewkb: &[u8]) -> i32 {
     kind_of(ewkb).map_or(0, |(_, srid)| srid)
 }
 
-/// The shapes of the right rows.
+/// The geometries of the right rows in a spatial join.
 pub(super) struct Shapes<'a> {
     spatial: &'a Spatial,
     store: &'a Store,

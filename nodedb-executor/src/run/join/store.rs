@@ -41,10 +41,10 @@ pub(super) struct Store {
     pub columns: Vec<Vec<ArrayRef>>,
     pub keys: Vec<Vec<Column>>,
     pub operands: Vec<Vec<Column>>,
-    /// Where the operands are NULL.
+    /// The NULL masks of a mark join's comparison operands, indexed by operand and then by block.
     pub nulls: Vec<Vec<Option<NullBuffer>>>,
     pub joinable: Vec<Option<NullBuffer>>,
-    /// Bytes of the longest value of each column.
+    /// For each column, the size in bytes of its longest value.
     pub widest: Vec<usize>,
     memory: MemoryReservation,
     /// For each row, beside its block.
@@ -131,7 +131,7 @@ impl Store {
         !is_null(&self.joinable[block], row)
     }
 
-    /// Whether an operand of a comparison is NULL.
+    /// Whether a stored right row has a NULL operand in any comparison of the mark join.
     pub(super) fn has_null_operand(&self, block: usize, row: usize) -> bool {
         self.nulls.iter().any(|blocks| is_null(&blocks[block], row))
     }

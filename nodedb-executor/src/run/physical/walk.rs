@@ -34,8 +34,8 @@ impl Built {
 }
 
 impl Physical {
-    /// Builds the operator for an inner join with a graph walk, which must not wait for the walk to end. Returns `None` for
-    /// any other join.
+    /// Builds an inner join with a graph walk, in such a way that it returns rows before the walk has ended. Returns `None`
+    /// if `rel` is not such a join, or an ordinary join will do.
     pub(super) fn after_walk(
         &mut self,
         rel: &Rel,

@@ -134,7 +134,8 @@ impl<'a> Adjacency<'a> {
         self.vertices[vertex as usize].edges[self.list(side)].start != UNREAD
     }
 
-    /// Returns the range of a vertex's edges for one side of the search. The edges must have been loaded.
+    /// Returns the range of edge numbers of a vertex, as seen by the search from one end (`side`) of the graph pattern. The
+    /// edges must have been loaded.
     pub(super) fn edges(&self, side: usize, vertex: u32) -> Range<u32> {
         let Edges { start, count } = self.vertices[vertex as usize].edges[self.list(side)];
         start..start + count
@@ -157,8 +158,8 @@ impl<'a> Adjacency<'a> {
         }
     }
 
-    /// Returns the column and the row of the value that an edge contributes to the output array number `array`. `side` is
-    /// the search that followed the edge.
+    /// Locates the value that an edge contributes to the walk's output array number `array`, and returns its column and
+    /// row. `side` is the end of the pattern from which the search reached the edge.
     pub(super) fn element(&self, array: usize, side: usize, edge: u32) -> (&ArrayRef, usize) {
         let detail = &self.details[edge as usize];
         let (read, batch) = &self.batches[detail.batch as usize];
@@ -169,8 +170,8 @@ impl<'a> Adjacency<'a> {
         )
     }
 
-    /// Builds an array with one key column of `vertices`. The list must not be empty, and all vertices must be from one
-    /// table.
+    /// Returns key column number `column` of the given vertices, as an array. `vertices` must not be empty, and all must be
+    /// from one table.
     pub(super) fn key_column(&self, vertices: &[u32], column: usize) -> Result<ArrayRef> {
         let places = vertices.iter().map(|v| &self.vertices[*v as usize]);
         let places = places.map(|vertex| (vertex.chunk as usize, vertex.row as usize));
@@ -254,7 +255,7 @@ impl<'a> Adjacency<'a> {
         (!own.is_empty()).then(keys).transpose()
     }
 
-    /// Removes the vertices that are missing or hidden. Each is looked up only once.
+    /// Removes from `vertices` those that do not exist or are hidden by a row policy. Each vertex is looked up only once.
     pub(super) async fn retain_visible(&mut self, vertices: &mut Vec<u32>) -> Result<()> {
         let mut unknown = Vec::new();
         for vertex in vertices.iter() {

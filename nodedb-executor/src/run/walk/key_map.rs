@@ -39,8 +39,8 @@ impl KeyMap {
         })
     }
 
-    /// Returns the number of each row's key, or [`NONE`] for a key that contains a NULL. For a key that has no number yet,
-    /// it calls `unknown` with the row. That returns a new number, or [`NONE`] to leave the key out.
+    /// Maps the key of each row to its assigned number, or to [`NONE`] if the key contains a NULL. For a new key it calls
+    /// `unknown` with the row. `unknown` returns the number to assign, or [`NONE`] to leave the key out.
     pub(super) fn numbers(
         &mut self,
         keys: &[ArrayRef],

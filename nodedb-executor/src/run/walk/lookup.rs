@@ -21,10 +21,11 @@ const MEMORY_PER_CHUNK: usize = 32;
 
 pub(in crate::run) struct LookupJoin {
     pub paths: Input,
-    /// The join of the table with `chunk`.
+    /// The operator that joins the table with `chunk`, the current chunk of the graph walk's rows.
     pub join: Input,
     pub chunk: Arc<Working>,
-    /// The filters of the table's scan, each with the column of `paths` that has its keys.
+    /// The runtime filters of the table's scan. Each comes with the position of the column in `paths` that supplies its
+    /// keys.
     pub filters: Vec<(KeyFilter, usize)>,
     /// Whether the first chunks are kept small, because a `LIMIT` may stop the walk early.
     pub is_limited: bool,

@@ -60,7 +60,8 @@ pub(super) struct KeyedRead {
     pub key: Vec<usize>,
 }
 
-/// One edge table, read from its source or from its destination. The numbers are positions of columns.
+/// Describes how a graph walk reads one edge table, by source key or by destination key. Columns are given by their
+/// positions in the rows that are read.
 pub(super) struct EdgeRead {
     pub read: KeyedRead,
     pub table: usize,
@@ -71,7 +72,7 @@ pub(super) struct EdgeRead {
     /// The positions of the edge's key columns. Empty unless the walk must tell edges apart.
     pub key: Vec<usize>,
     pub cost: Option<usize>,
-    /// The positions of the columns that supply the elements of the walk's arrays, only for the arrays that are output. See
+    /// For each array that the walk outputs, the positions of the two columns that supply an edge's element. See
     /// [`nodedb_expr::rel::walk::EdgeTable::elements`].
     pub elements: Vec<[usize; 2]>,
 }
@@ -84,18 +85,19 @@ pub(super) struct WalkPlan {
     pub min: u32,
     /// The maximum number of edges in a path, or `u32::MAX` if there is no bound.
     pub max: u32,
-    /// Whether the walk ignores the direction of edges. Both sides of the search then use the edge reads of side 0.
+    /// Whether the walk ignores the direction of edges. If so, the searches from both ends of the pattern share the edge
+    /// reads of the left end (side 0).
     pub is_undirected: bool,
     pub reads: [Vec<EdgeRead>; 2],
-    /// For each vertex table: the types of its key, and the subplan that reads its visible keys if vertices must be
-    /// checked.
+    /// For each vertex table, the types of its key columns and an optional subplan that reads the keys of its visible rows.
+    /// The subplan is present if the walk must check the vertices.
     pub vertices: Vec<(Vec<DataType>, Option<KeyedRead>)>,
     /// For each edge table, the types of its key. Empty unless edges must be told apart.
     pub edge_keys: Vec<Vec<DataType>>,
     /// The vertex table at each end of the pattern.
     pub ends: [usize; 2],
-    /// The subplans that supply the keys to start from, for one end or for both, each with the positions of its key
-    /// columns.
+    /// The subplans that supply the keys of the vertices from which the walk starts. Each comes with the positions of its
+    /// key columns for the left and the right end of the pattern. A subplan may cover one end or both.
     pub seeds: Vec<(Input, [Vec<usize>; 2])>,
     pub shown: Vec<Shown>,
     pub schema: SchemaRef,

@@ -30,7 +30,7 @@ pub(in crate::run) enum Shown {
     Array(usize, Element),
 }
 
-/// An edge of a path, and the side whose search has followed it.
+/// One edge of a path. `side` says from which end of the graph pattern the search reached it.
 #[derive(Clone, Copy)]
 pub(super) struct Step {
     pub side: u8,
@@ -55,7 +55,7 @@ impl Paths {
         }
     }
 
-    /// Adds a path. Its ends and its steps are in the order of the pattern.
+    /// Adds a path. Its end vertices and its edges are given from left to right, as in the graph pattern.
     pub(super) fn push(
         &mut self,
         [left, right]: [u32; 2],

@@ -30,7 +30,7 @@ struct Node {
     link: Link,
 }
 
-/// The best paths from one vertex.
+/// A search tree with the shortest or cheapest paths from one vertex.
 #[derive(Default)]
 pub(super) struct Tree {
     nodes: Vec<Node>,
@@ -173,8 +173,8 @@ impl Walker<'_> {
         Ok(())
     }
 
-    /// Finds the best paths from `source`. It may be used only if a best path cannot violate the path mode, except by being
-    /// a cycle.
+    /// Finds the shortest or cheapest paths from `source`. Use it only if such a path always satisfies the path mode (such
+    /// as `TRAIL` or `ACYCLIC`), unless the whole path is a cycle.
     pub(super) async fn search_best(
         &mut self,
         side: usize,

@@ -18,11 +18,11 @@ use crate::run::variance::Statistic;
 pub(super) trait Accumulator: Send {
     type State: Clone + Send;
 
-    /// The work for a row, in units of about 10 ns.
+    /// The estimated work of adding one row to the aggregate, in units of about 10 ns.
     const WORK: usize;
 
-    /// The number of rows up to which a frame is aggregated row by row, in order. Larger frames may be computed by merging
-    /// states.
+    /// Window frames with at most this many rows are aggregated row by row, in order. Larger frames may be computed by
+    /// merging states.
     const ROWS_IN_ORDER: usize = 0;
 
     /// Whether results are copied from input rows. If so, states hold references to rows.
@@ -38,7 +38,7 @@ pub(super) trait Accumulator: Send {
     fn add(&self, state: &mut Self::State, partition: &Partition, location: Location)
     -> Result<()>;
 
-    /// Adds the rows of another state, which are after those of this one.
+    /// Merges the state `later` into `state`. The rows of `later` come after those of `state`.
     fn merge(
         &self,
         state: &mut Self::State,

@@ -16,8 +16,8 @@ use super::program::{Bound, Distance, FrameSpec, RangeKey};
 use super::range::{Limit, Side, limit};
 use super::store::{Block, Partition};
 
-/// The rows of a frame: those before the excluded rows, the current row if only its peers are excluded,
-/// and those after the excluded rows. Each range may be empty.
+/// The rows of a window frame, as three ranges that may each be empty. The first and the last are the rows before and after
+/// those removed by `EXCLUDE`. The middle one is the current row, for `EXCLUDE TIES`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Frame {
     pub pieces: [Range<usize>; 3],
@@ -104,7 +104,7 @@ impl Frames {
         matches!(self.ends[0].bound, Bound::Unbounded)
     }
 
-    /// Whether the search for later frames may read keys of a block.
+    /// Whether `block` may still be needed to find the window frames of later rows.
     pub(super) fn reads(&self, block: &Block) -> bool {
         let searches = |end: &End| end.distance.is_some() && block.end() > end.at;
         self.units == FrameUnits::Range && self.ends.iter().any(searches)

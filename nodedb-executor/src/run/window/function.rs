@@ -54,11 +54,11 @@ impl Needs {
     }
 }
 
-/// Computes one call, row by row.
+/// The implementation of one window function call, which computes its results row by row.
 pub(super) trait Function: Send {
     fn needs(&self) -> Needs;
 
-    /// Whether results are copied from the input.
+    /// Whether the window function's results are values copied from input rows.
     fn picks(&self) -> bool {
         false
     }
@@ -81,7 +81,7 @@ pub(super) trait Function: Send {
         work: &mut Work,
     ) -> Result<Option<Outcome>>;
 
-    /// The memory that it uses, in bytes.
+    /// The memory that the window function uses, in bytes.
     fn held(&self) -> usize {
         0
     }

@@ -46,7 +46,7 @@ impl Accumulator for Count {
     }
 }
 
-/// The sum of integers as a bigint.
+/// The window accumulator for the `sum` of an integer column, as a `bigint`.
 pub(super) struct Integers(pub usize);
 
 impl Accumulator for Integers {

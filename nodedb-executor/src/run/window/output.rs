@@ -151,7 +151,7 @@ impl Output {
         Ok(())
     }
 
-    /// Whether results will still be copied from the block with this number.
+    /// Whether block number `number` is still needed, because results have yet to be copied from its rows.
     pub(super) fn reads(&self, number: usize) -> bool {
         let is_last = matches!(&self.last, Outcome::Of(location, _) if location.block == number);
         is_last || matches!(&self.form, Form::Picked { blocks, .. } if blocks.contains(&number))
@@ -164,7 +164,7 @@ impl Output {
         Some(array)
     }
 
-    /// The memory that it uses, in bytes.
+    /// The memory that the collected results use, in bytes.
     pub(super) fn held(&self) -> usize {
         let open = match &self.form {
             Form::Built(builder) => builder.bytes(),

@@ -16,14 +16,16 @@ use nodedb_types::{DataType, Value};
 use crate::run::cell::Form;
 use crate::run::grouping::Cells;
 
-/// A column of the input whose values are compared. It has the form that [`key::of`] describes.
+/// An input column whose values a window operator compares. Its values have been converted to comparison keys; see
+/// [`key::of`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Key {
     pub at: usize,
     pub data_type: DataType,
 }
 
-/// An argument of a call. The value argument (the first one, except for `ntile`) is always a column.
+/// An argument of a window function call: a constant or an input column. The argument that supplies the values is always a
+/// column. That is the first argument, except for `ntile`.
 #[derive(Clone, Debug)]
 pub(super) enum Argument {
     Constant(Value),
@@ -88,7 +90,8 @@ pub(super) struct Program {
     /// The schema of the output.
     pub schema: SchemaRef,
     pub keys: Vec<Key>,
-    /// The number of leading `keys` that window functions read. The other keys only delimit partitions and peer groups.
+    /// The number of leading `keys` that the window functions need to read. The remaining keys serve only to find the
+    /// boundaries of partitions and peer groups.
     pub kept: usize,
     /// The positions of the `PARTITION BY` columns in `keys`.
     pub partition: Vec<usize>,
@@ -96,13 +99,13 @@ pub(super) struct Program {
     pub calls: Vec<Call>,
 }
 
-/// Collects the columns that calls need.
+/// Collects the input columns and comparison keys that the window function calls need.
 pub(super) struct Collector {
     pub cells: Cells,
     pub keys: Vec<Key>,
 }
 
-/// The form in which values of an expression are compared.
+/// Returns the conversion that the values of an expression need before they can be compared.
 pub(super) fn form_of_key(e: &Expr) -> Form {
     match is_its_key(e.data_type()) {
         true => Form::Plain,

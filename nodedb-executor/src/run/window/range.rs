@@ -20,11 +20,11 @@ pub(super) enum Side {
     End,
 }
 
-/// The value at which a frame starts or ends, in the form of the column's keys.
+/// The `ORDER BY` value at which a `RANGE` frame starts or ends, encoded as a comparison key.
 pub(super) enum Limit {
     Whole(i128),
     Key(Vec<u8>),
-    /// The current row's key is NULL.
+    /// The frame bound is NULL, because the current row's `ORDER BY` value is NULL.
     Null,
 }
 

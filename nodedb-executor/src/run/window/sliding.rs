@@ -94,7 +94,7 @@ impl<S: Clone> Sliding<S> {
         Ok(true)
     }
 
-    /// The state of the rows from `start` to the end of the range.
+    /// Returns the aggregate state of the rows from `start` to the end of the current range.
     pub(super) fn state<A: Accumulator<State = S>>(
         &self,
         accumulator: &A,
@@ -118,12 +118,12 @@ impl<S: Clone> Sliding<S> {
         self.end
     }
 
-    /// Whether the state of the rows after the split refers to a row of a block.
+    /// Whether the running aggregate state of the most recently added rows refers to a row of `block`.
     pub(super) fn refers<A: Accumulator<State = S>>(&self, accumulator: &A, block: &Block) -> bool {
         accumulator.refers(&self.after, block)
     }
 
-    /// The memory that it uses, in bytes.
+    /// The memory that the sliding aggregate uses, in bytes.
     pub(super) fn held<A: Accumulator<State = S>>(&self, accumulator: &A) -> usize {
         let one = self
             .before

@@ -109,7 +109,7 @@ impl Store {
         self.blocks.back().map_or(0, Block::end)
     }
 
-    /// Returns the next block to emit if all its rows are before `row`.
+    /// Returns the next block and marks it as emitted, provided that all its rows come before `row`.
     pub(super) fn emit_before(&mut self, row: usize) -> Option<&Block> {
         let number = self.emitted;
         let block = self.blocks.get(number - self.gone);
@@ -119,7 +119,7 @@ impl Store {
         Some(block)
     }
 
-    /// Empties the emitted blocks that are not read any more. Returns the memory that they used.
+    /// Frees the rows of the emitted blocks for which `is_read` returns false. Returns the number of bytes freed.
     pub(super) fn release(&mut self, is_read: impl Fn(&Block) -> bool) -> usize {
         let (blocks, gone) = (&mut self.blocks, self.gone);
         let mut bytes = 0;
@@ -147,7 +147,7 @@ impl Store {
         &self.blocks[number - self.gone]
     }
 
-    /// The rows of the block that contains a row.
+    /// Returns the range of row numbers of the block that contains `row`.
     pub(super) fn around(&self, row: usize, near: &mut usize) -> Range<usize> {
         let block = self.block(self.location(row, near).block);
         block.start..block.end()
@@ -218,7 +218,7 @@ impl Groups {
     }
 }
 
-/// The partition whose results are computed.
+/// The window partition that is currently being computed.
 #[derive(Clone, Copy)]
 pub(super) struct Partition<'a> {
     pub rows: &'a Store,

@@ -110,7 +110,7 @@ impl Accumulator for Extreme {
     }
 }
 
-/// `bool_and` (`all`) and `bool_or`.
+/// The window accumulator for `bool_and` (if `all` is true) or `bool_or`.
 pub(super) struct Truths {
     pub column: usize,
     pub all: bool,
@@ -229,8 +229,8 @@ impl Accumulator for Bits {
     }
 }
 
-/// `string_agg` and the JSON aggregates, which keep every value. Their results are as long as their
-/// frames, so nothing is gained by merging states.
+/// The window accumulator for `string_agg` and the JSON aggregates, which keep every value. Merging states would gain
+/// nothing, because each result is as long as its frame.
 pub(super) struct Collecting {
     columns: Vec<usize>,
     empty: Collected,

@@ -11,7 +11,8 @@ use nodedb_bridge::plan::SharedSet;
 use crate::expr::rel::Scan;
 use crate::expr::{ColumnId, Expr};
 
-/// The row sets that copies of a scan share during one execution.
+/// A per-execution cache of row sets. Copies of a scan that have the same conditions share one set, so that the cores
+/// evaluate the conditions only once.
 #[derive(Clone, Default)]
 pub struct SharedSets(Arc<Mutex<Vec<Known>>>);
 
@@ -29,7 +30,8 @@ impl fmt::Debug for SharedSets {
     }
 }
 
-/// The set that copies of `scan` share if they have these conditions. `None` if the scan has no copies.
+/// Returns the row set that is shared by all copies of `scan` with the conditions `conjuncts`. `None` if the scan has no
+/// copies or there are no conditions.
 pub fn shared_set(scan: &Scan, conjuncts: &[Expr]) -> Option<SharedSet> {
     let sets = scan.hints.sets.as_ref().filter(|_| !conjuncts.is_empty())?;
     let (shards, _) = scan.shards?;
@@ -47,13 +49,14 @@ pub fn shared_set(scan: &Scan, conjuncts: &[Expr]) -> Option<SharedSet> {
     Some(set)
 }
 
-/// The binder's hints about a scan that it copies for fusion or facets.
+/// The binder's hints about a scan that it copies for rank fusion (`rrf`) or facets.
 #[derive(Clone, Debug, Default)]
 pub struct ScanHints {
     /// Whether the statement has other copies of the scan.
     pub is_copied: bool,
-    /// The hint [`nodedb_bridge::plan::Hints::is_scored_only`]. It applies if the scan is a ranking with a limit.
+    /// Whether rows without a score are discarded; see [`nodedb_bridge::plan::Hints::is_scored_only`]. It applies only if
+    /// the scan ranks its rows and has a limit.
     pub is_scored_only: bool,
-    /// The row sets that the copies of the scan share. They are set for each execution of a copied scan.
+    /// The row sets that the copies of the scan share. For a copied scan, this field is filled in at each execution.
     pub sets: Option<SharedSets>,
 }

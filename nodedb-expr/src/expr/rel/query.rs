@@ -14,7 +14,7 @@ pub struct Query {
     pub columns: Vec<(ColumnId, ResultColumn)>,
 }
 
-/// A row count from LIMIT or OFFSET.
+/// Evaluates the argument of `LIMIT` or `OFFSET` to a row count, or to `None` for NULL. `what` names the clause for errors.
 pub fn row_count(e: &Expr, what: &str) -> Result<Option<u64>> {
     match e.constant() {
         Some(Value::Null) => Ok(None),
@@ -42,7 +42,7 @@ pub fn row_count(e: &Expr, what: &str) -> Result<Option<u64>> {
 }
 
 impl Rel {
-    /// Returns the table column that the output column `id` passes on unchanged, if there is one.
+    /// If the output column `id` is an unchanged table column, returns that table column.
     pub fn source_of(&self, id: ColumnId) -> Option<ColumnSource> {
         match self {
             Rel::Scan(scan) => Some(ColumnSource {

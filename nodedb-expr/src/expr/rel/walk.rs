@@ -30,7 +30,7 @@ pub struct Walk {
     pub length: ColumnId,
     /// The output column with the total cost of a path's edges, a `double precision`.
     pub cost: ColumnId,
-    /// Arrays with one element for each edge, from left to right.
+    /// The walk's output columns that are arrays. Each has one element for each edge of the path, from left to right.
     pub arrays: Vec<(ColumnId, DataType)>,
     /// Whether duplicate rows make no difference to the operators above the walk.
     pub is_set: bool,
@@ -44,7 +44,8 @@ pub struct WalkEnd {
     pub table: usize,
     /// The output columns in which the walk returns the key of this end's vertex.
     pub columns: Vec<(ColumnId, DataType)>,
-    /// The expressions of the vertex key in the rows that the walk is joined with, cast to the types of `columns`.
+    /// The expressions that give this end's vertex key in the rows that are joined with the walk. They are cast to the
+    /// types of `columns`.
     pub key: Vec<Expr>,
 }
 
@@ -54,11 +55,12 @@ pub struct VertexTable {
     /// The subplan that returns the keys of the table's visible rows. The planner removes it if every edge is known to lead
     /// to a visible row.
     pub visible: Option<Rel>,
-    /// Whether the table has no row policy and all edges that lead to it have a foreign key.
+    /// Whether every edge that leads to this vertex table has a foreign key to it, and the table has no row policy.
     pub has_foreign_keys: bool,
 }
 
-/// The edges of one table that satisfy the pattern's condition. The other fields are columns of `rel`.
+/// One edge table of a graph walk. `rel` returns the edges that satisfy the pattern's condition, and the other fields
+/// identify columns of `rel`.
 #[derive(Clone, Debug)]
 pub struct EdgeTable {
     pub rel: Rel,
@@ -67,13 +69,13 @@ pub struct EdgeTable {
     pub ends: [(usize, Vec<ColumnId>); 2],
     pub key: Vec<ColumnId>,
     pub cost: Option<ColumnId>,
-    /// For each of [`Walk::arrays`], the two columns that supply an edge's element. The first applies if a path enters the
-    /// edge at its source, and the second if at its destination.
+    /// For each of [`Walk::arrays`], the two columns that can supply an edge's element. The first is used if the path
+    /// follows the edge from its source, and the second if it follows the edge from its destination.
     pub elements: Vec<[ColumnId; 2]>,
 }
 
-/// A subplan that supplies the candidate keys for one end of a walk, or the candidate pairs of keys for both ends. It may
-/// return more than are needed.
+/// A subplan that supplies the vertex keys from which a graph walk starts. It returns keys for one end of the pattern, or
+/// pairs of keys for both ends. It may return more than are needed.
 #[derive(Clone, Debug)]
 pub struct Seed {
     pub rel: Rel,
@@ -136,13 +138,14 @@ impl Walk {
         seeds.chain(edges).chain(vertices.map(all)).collect()
     }
 
-    /// Whether edges must be told apart by their keys. Only an undirected walk reads an edge twice.
+    /// Whether the walk must read edge keys to recognize repeated edges. Only an undirected `TRAIL` needs that, because it
+    /// reads each edge twice, once per direction.
     pub fn needs_edge_keys(&self) -> bool {
         self.mode == PathMode::Trail && self.direction == Direction::Any
     }
 
-    /// Returns the path selector to run with, given the columns that are needed. If neither the paths nor their number
-    /// matter, one path for each pair of ends is enough, and a breadth-first search finds it.
+    /// Returns the path selector to use, given which output columns are needed. If neither the paths nor their count
+    /// matter, it chooses `ANY SHORTEST`. A breadth-first search then finds one path for each pair of end vertices.
     pub fn selector_for(&self, is_wanted: impl Fn(&ColumnId) -> bool) -> Option<Selector> {
         let is_one_enough = self.is_set && !self.arrays.iter().any(|(id, _)| is_wanted(id));
         match self.selector {

@@ -21,7 +21,7 @@ fn power(exponent: usize) -> BigInt {
 }
 
 impl Decimal {
-    /// Reads canonical text. Fails with 22003 if it is too long.
+    /// Parses the canonical text of a JSON number. Fails with 22003 if the text is too long.
     pub(super) fn parse(text: &str) -> Result<Decimal> {
         let overflow = || {
             Failure::new(

@@ -53,7 +53,7 @@ impl Item<'_> {
     }
 }
 
-/// An item of a JSON path, in the form in which operators use it.
+/// An item that a JSON path yields, converted for use as an operand: a scalar, a date or time, or a container.
 pub(super) enum Operand {
     Scalar(Json),
     Moment(Moment),
@@ -163,7 +163,7 @@ impl<'a> Evaluator<'a> {
         Ok(all)
     }
 
-    /// Gives the items of an expression to `sink`.
+    /// Evaluates a JSON path expression and passes each resulting item to `sink`.
     pub(super) fn each(&self, e: &Expression, scope: Scope<'_>, sink: Sink<'_>) -> Outcome {
         budget::spend(4);
         let value = match e {

@@ -63,7 +63,7 @@ impl Moment {
         }
     }
 
-    /// Formats the date or time as JSON does for its type, with the UTC offset that it was parsed with.
+    /// Formats the date or time as it would appear in JSON. It keeps the UTC offset that it was parsed with.
     pub(super) fn to_text(self) -> Result<String> {
         let (Reading { local, offset, .. }, mut out) = (self.0, String::new());
         match self.data_type() {

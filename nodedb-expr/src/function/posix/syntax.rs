@@ -82,7 +82,7 @@ pub(super) enum Preference {
 
 pub(super) enum Node {
     Char(char),
-    /// One character of a class, in the syntax of the `regex` crate.
+    /// Matches one character of a character class. The class is written in the syntax of the `regex` crate.
     Class(String),
     Assertion(Assertion),
     /// A lookahead or lookbehind, which tests whether a pattern matches starting or ending at the current position.
@@ -111,7 +111,7 @@ pub(super) enum Node {
 pub(super) struct Tree {
     pub root: Node,
     pub groups: usize,
-    /// The groups that back references name.
+    /// The numbers of the capture groups that back references refer to.
     pub referenced: Vec<usize>,
     /// Whether the `regex` crate supports all constructs of the pattern.
     pub is_regular: bool,

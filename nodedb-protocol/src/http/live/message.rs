@@ -83,7 +83,7 @@ impl Framing<'_> {
         format!("{begin},\"error\":{json}{}", self.end()).into()
     }
 
-    /// The last message of a query that the client has ended.
+    /// Encodes the final message of a live query that the client has ended.
     pub(super) fn ended(self) -> Bytes {
         (self.begin("end") + self.end()).into()
     }

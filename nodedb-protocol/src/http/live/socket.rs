@@ -63,7 +63,7 @@ fn violation(message: impl Into<String>) -> Failure {
     Failure::new(SqlState::ProtocolViolation, message)
 }
 
-/// Opens the session, and then accepts the upgrade.
+/// Opens a session for live queries, and then upgrades the HTTP request to a WebSocket.
 pub(super) async fn upgrade(server: &Server, login: Admitted, mut request: Request) -> Response {
     let key = match accept_key(request.headers()) {
         Ok(key) => key,

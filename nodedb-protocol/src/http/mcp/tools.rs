@@ -100,7 +100,8 @@ fn read<T: DeserializeOwned>(arguments: &str) -> Result<T> {
     serde_json::from_str(arguments).map_err(|error| invalid(format!("invalid arguments: {error}")))
 }
 
-/// The result of `tools/call`. A failure is a result too, so that the model sees it.
+/// Builds the result of an MCP `tools/call` request. A failure also becomes a result, so that the language model can read
+/// it.
 pub(super) fn result(called: Result<Json>) -> Json {
     let content = |json: &Json| json!([{"type": "text", "text": json.to_string()}]);
     match called {

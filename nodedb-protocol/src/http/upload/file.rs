@@ -95,7 +95,7 @@ pub(super) enum Wanted {
     Objects(Vec<(String, Shape)>),
 }
 
-/// A column of the file, and the column of the table that takes it.
+/// Maps a column of an uploaded file to the table column into which it is imported.
 pub(super) struct Target {
     /// The position of the column in the file.
     pub source: usize,
@@ -104,13 +104,13 @@ pub(super) struct Target {
     pub has_default: bool,
 }
 
-/// Rows in the text format of `COPY`.
+/// A chunk of an uploaded file's rows, in the text format of `COPY`.
 #[derive(Default)]
 pub(super) struct Piece {
     pub text: Vec<u8>,
     pub rows: u64,
-    /// The positions of the target columns that all rows of this piece leave to their defaults. The text has no cells for
-    /// these columns.
+    /// The positions of the target columns that get their default in every row of this chunk. The `COPY` text has no cells
+    /// for these columns.
     pub omitted: Vec<usize>,
 }
 

@@ -112,7 +112,7 @@ struct Kept {
     listing: Option<Listing>,
 }
 
-/// A statement with its parameters, and how far its rows have been sent.
+/// A portal of the extended query protocol: a prepared statement with its parameter values and its execution state.
 pub struct Portal {
     statement: Statement,
     parameters: Arc<[Value]>,
@@ -129,8 +129,8 @@ pub struct Portal {
 /// The work that remains for a message after [`Extended::at_once`] has done the part that needs no waiting.
 pub enum NextStep {
     Nothing,
-    /// The caller must [`execute`] this portal and then call [`Extended::ran`]. `ends` means that the portal was deferred
-    /// until this Sync, so the session is ready for a query afterwards.
+    /// The caller must [`execute`] this portal and then call [`Extended::ran`]. If `ends` is true, the portal was deferred
+    /// until the current Sync message, and the session is ready for the next query afterwards.
     Run {
         portal: Rc<Portal>,
         rows_max: u32,

@@ -102,8 +102,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Gives a separate column to each grouping key that is a constant or equals an earlier key. Its select list item could
-    /// not find it by comparing expressions.
+    /// Gives a separate column to each grouping key that is a constant or equals an earlier key. Otherwise the select list
+    /// item that names such a key could not be matched to it by comparing expressions.
     pub(super) fn separate_keys(&mut self, keys: &mut Keys, select_list: &mut [(String, Expr)]) {
         let Some(sets) = &keys.sets else {
             let mut distinct: Vec<Expr> = Vec::new();

@@ -39,8 +39,8 @@ impl Binder<'_> {
         (owner + 1 < self.scopes.len()).then_some(owner)
     }
 
-    /// Rewrites an aggregate call in terms of the outer query with the scope `owner`, and returns that query's list of
-    /// aggregates. `None` if that query cannot have aggregates at this point.
+    /// Rewrites an aggregate call so that it belongs to the outer query whose scope is `owner`. Returns that query's list
+    /// of aggregates, or `None` if it cannot have aggregates at this point.
     pub(super) fn grouping_around(
         &mut self,
         owner: usize,

@@ -17,7 +17,8 @@ use crate::bind::name::NamedColumn;
 use crate::bind::set::no_columns;
 
 impl Binder<'_> {
-    /// Declares a group variable, and returns its columns.
+    /// Declares a group variable (the variable of a quantified edge pattern), and returns one column for each of its
+    /// properties.
     pub(super) fn declare_group(
         &mut self,
         all: &Match<'_>,

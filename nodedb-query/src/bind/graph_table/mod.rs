@@ -57,7 +57,7 @@ impl Parts {
     }
 }
 
-/// The pattern of a function in `FROM`, if it is `GRAPH_TABLE`.
+/// Returns the graph pattern in the arguments of a `GRAPH_TABLE` call, or `None` for the arguments of any other function.
 pub(super) fn written_in(arguments: &[ast::FunctionArg]) -> Option<GraphTable> {
     match arguments {
         [ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e))] => extension::graph_table(e),

@@ -18,12 +18,12 @@ const BRANCHES_MAX: usize = 256;
 pub(super) enum Kind {
     Vertex,
     Edge,
-    /// The edges of a quantified pattern.
+    /// A group variable, which stands for all edges that a quantified edge pattern matches.
     Group,
 }
 
 pub(super) struct Variable {
-    /// `None` for an element pattern without a name.
+    /// The variable's name, or `None` if the vertex or edge pattern has none.
     pub name: Option<String>,
     pub kind: Kind,
     /// The element tables that have one of the variable's labels. The variable has the properties of these tables.
@@ -66,7 +66,7 @@ pub(super) struct Branch {
 pub(super) struct HopTables {
     /// The hop's edge tables. There is exactly one unless the hop is quantified.
     pub edges: Vec<usize>,
-    /// Whether the destination of a single edge is the vertex on the left of the pattern.
+    /// Whether the edge of an unquantified hop points from right to left, so that the left vertex is its destination.
     pub is_reversed: bool,
 }
 

@@ -214,8 +214,9 @@ impl Binder<'_> {
         })
     }
 
-    /// Adds an output array with one element per edge to a walk. `element` builds the element from an edge table, its
-    /// expressions, and the end at which the path leaves the edge.
+    /// Adds an output array with one element per edge to a graph walk. The callback `element` builds an element. It
+    /// receives the edge table's position, that table's expressions, and the end (0 for source, 1 for destination) at which
+    /// the path leaves the edge.
     pub(super) fn walk_array(
         &mut self,
         open: &mut OpenWalk,

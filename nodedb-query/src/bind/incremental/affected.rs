@@ -128,8 +128,8 @@ impl Derived {
 }
 
 impl Derivation {
-    /// Creates a derivation in which the `chosen` scans read changed rows. `last_column` is the highest column id in the
-    /// query.
+    /// Prepares to derive a query that finds the view rows affected by a change. The `chosen` scans will read changed rows
+    /// instead of their tables. `last_column` is the highest column id in the view's query.
     pub(super) fn new(chosen: Vec<(u32, Option<RecordBatch>)>, last_column: u32) -> Derivation {
         Derivation {
             chosen,
@@ -142,8 +142,8 @@ impl Derivation {
         ColumnId(self.last_column)
     }
 
-    /// Builds a relation of changed rows that replaces `scan`. Also returns its final boolean column (see
-    /// [`Incremental::image_columns`]).
+    /// Builds a relation that reads the changed `rows` in place of `scan`. Also returns the boolean column that marks one
+    /// row per change event (see [`Incremental::image_columns`]).
     pub(super) fn images(&mut self, scan: &Scan, rows: Option<RecordBatch>) -> (Rel, Expr) {
         let (columns, last) = (
             Incremental::image_columns(&scan.collection),

@@ -35,8 +35,8 @@ fn invalid(message: String) -> Failure {
     Failure::new(SqlState::InvalidObjectDefinition, message)
 }
 
-/// The graph that a statement defines. Its id and its owner are not set yet. Fails with 42P17 if the definition is
-/// incomplete or contradicts itself.
+/// Builds a property graph from `CREATE PROPERTY GRAPH`. The graph's id and owner are not set yet. Fails with 42P17 if the
+/// definition is incomplete or contradicts itself.
 pub fn graph_of(
     name: RelationName,
     statement: &CreateGraph,

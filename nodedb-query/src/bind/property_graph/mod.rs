@@ -27,20 +27,23 @@ pub(super) struct NamedGraph {
     pub system_time: Option<super::history::Inherited>,
 }
 
-/// One read of an element table. The expressions are over the columns of `rel`.
+/// A bound read of a graph's vertex or edge table. Its expressions refer to the columns of `rel`.
 pub(super) struct ElementRows {
     /// The table with its row policies, or the query of a view.
     pub rel: Rel,
     /// The element's key. For an edge table without a key, it is the row's identity as `bytea`.
     pub key: Vec<Expr>,
-    /// The source key and the destination key, in the order of their vertices' keys. Both are empty for a vertex table.
+    /// An edge's source key and destination key, each in the column order of the referenced vertex key. Both are empty for
+    /// a vertex table.
     pub ends: [Vec<Expr>; 2],
     pub properties: Vec<(String, Expr)>,
 }
 
 impl Binder<'_> {
-    /// Looks up a property graph by name. If a definition is being bound, it becomes dependent on the graph and follows its
-    /// renames. Fails with 42P01 if there is no such relation, and with 42809 if it is not a graph.
+    /// Looks up a property graph by name. Fails with 42P01 if there is no such relation, and with 42809 if it is not a
+    /// graph.
+    ///
+    /// A stored definition that names the graph depends on it, and is updated when the graph is renamed.
     pub(super) fn property_graph(&mut self, written: &ast::ObjectName) -> Result<NamedGraph> {
         let (schema, name, span) = schema_and_name(written)?;
         let graph = self.graph_named(schema.as_deref(), &name);

@@ -113,7 +113,8 @@ pub fn result_of(
     Ok(Projection::new(vec![column], vec![result]))
 }
 
-/// Checks a body in SQL as far as that is possible without a call. The routine is in the catalog, so it may call itself.
+/// Validates the body of a SQL routine as far as possible without calling it. The routine is already in the catalog, so the
+/// body may be recursive.
 pub fn check_body(routine: &Arc<Routine>, context: &BindContext<'_>) -> Result<()> {
     let statements = routine.statements().map_err(Failure::without_position)?;
     if routine.is_polymorphic() {
@@ -183,7 +184,7 @@ pub(super) fn resolved(
     Ok(binder.resolver.unwrap_or_default().edits.text(statement))
 }
 
-/// Binds the stored statements of an unquoted body.
+/// Binds the stored statements of an unquoted routine body, and adds the routines that they call to `binder`.
 pub(super) fn bind_stored(binder: &mut Binder<'_>, routine: &Arc<Routine>) -> Result<()> {
     for parsed in routine.statements()?.iter() {
         let Statement::Sql(statement) = &parsed.statement else {

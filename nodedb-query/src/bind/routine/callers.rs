@@ -40,7 +40,8 @@ impl RoutineState {
 }
 
 impl Binder<'_> {
-    /// Notes an index for [`CallSite::needed_indexes`].
+    /// Records that the definition being resolved depends on an index, or on the primary key if `index` is `None`. See
+    /// [`CallSite::needed_indexes`].
     pub(in crate::bind) fn need_index(&self, table: &Collection, index: Option<IndexId>) {
         if self.resolver.is_some() {
             self.effects
@@ -104,7 +105,7 @@ impl CallSite<'_> {
         binder
     }
 
-    /// The text of a view or of a policy's condition, in which every name of an object has its schema.
+    /// Returns the SQL text of a view or policy condition with all object names schema-qualified.
     pub(crate) fn with_every_schema(self, context: &BindContext<'_>) -> Result<String> {
         let mut binder = Binder::new(context, &[]);
         (binder.definition.is_view, binder.path, binder.resolver) =

@@ -97,8 +97,8 @@ enum Choice {
 }
 
 impl Binder<'_> {
-    /// Binds an expression from a table's definition that the cores evaluate per row. `is_unchecked` means that it is only
-    /// compared and never evaluated.
+    /// Runs `bind` for a per-row expression of a table's definition, which the cores evaluate. Set `is_unchecked` if the
+    /// expression will only be compared with another one and never evaluated.
     pub(super) fn of_row<T>(&mut self, is_unchecked: bool, bind: impl FnOnce(&mut Self) -> T) -> T {
         let state = &mut self.routines;
         let around = (state.is_of_row, state.is_unchecked);
@@ -435,8 +435,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Rewrites an expression so that each call of a built-in function's name resolves to the built-in function, even if
-    /// routines overload that name.
+    /// Rewrites an expression so that its calls always resolve to built-in functions, even where a user-defined routine
+    /// overloads a built-in name.
     pub(super) fn without_overloads(&self, expression: &str) -> Result<String> {
         let (tree, mut edits) = (parse::expression(expression)?, Edits::default());
         Edits::default().text_with(&tree, &mut |part| {

@@ -214,7 +214,8 @@ impl Actual {
     }
 }
 
-/// The best candidates for arguments of these types: none if none fits, several if the call is ambiguous.
+/// Returns the overloads that best match arguments of these `types`. The list is empty if nothing matches, and has several
+/// entries if the call is ambiguous.
 pub(super) fn best(mut all: Vec<Candidate>, types: &[Option<DataType>]) -> Vec<Candidate> {
     all.retain(|candidate| candidate.takes(types));
     let order = |candidate: &Candidate| (candidate.rank, candidate.is_list);

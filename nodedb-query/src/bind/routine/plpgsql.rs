@@ -12,7 +12,7 @@ use sqlparser::ast;
 use crate::bind::{bind, resolve_type};
 use crate::context::BindContext;
 
-/// Checks the syntax of a new body, and that the types of its variables exist.
+/// Checks that a new PL/pgSQL body is syntactically valid and that the types of its variables exist.
 pub fn check(routine: &Routine, context: &BindContext<'_>) -> Result<()> {
     // The tree is not kept: a dump creates many routines that never run.
     let body = plpgsql::parse(&routine.source, &signature(routine))?;
@@ -50,7 +50,7 @@ pub fn named_type(
     Ok((bound.columns()[0].data_type, Some(query)))
 }
 
-/// `name%ROWTYPE`.
+/// Resolves the PL/pgSQL type `name%ROWTYPE`.
 pub fn row_type(name: &ast::ObjectName, context: &BindContext<'_>) -> Result<RowType> {
     if let Ok(DataType::Record(row)) =
         resolve_type(&ast::DataType::Custom(name.clone(), Vec::new()), context)

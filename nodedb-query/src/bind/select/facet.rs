@@ -82,8 +82,8 @@ impl Binder<'_> {
         })
     }
 
-    /// Removes the facet calls from `windows` and returns the columns that compute them. The columns come in layers, and
-    /// each layer may use earlier ones.
+    /// Removes the `facet` calls from `windows` and returns the columns that compute them. The result is a list of
+    /// projections, each of which may use the columns of earlier ones.
     pub(super) fn facets(
         &mut self,
         rows: &mut Rel,

@@ -28,9 +28,9 @@ const OPTIONS: [(&str, DataType); 3] = [
 
 /// A bound call of `rrf` (reciprocal rank fusion), whose rankings have become subqueries.
 pub(super) struct Fusion {
-    /// The column of the score.
+    /// The id of the column that holds the fused score.
     pub id: ColumnId,
-    /// The bytes of the row's key.
+    /// An expression that encodes the row's key as bytes.
     pub key: Expr,
     /// `k` and the weights.
     options: Vec<Expr>,
@@ -58,7 +58,8 @@ impl Fusion {
     }
 }
 
-/// Builds the condition that a row takes part in a ranking: its text score is above 0, or its distance is a number.
+/// Builds the condition that a row takes part in an `rrf` ranking. `value` must be above 0 if it is a text score, and must
+/// be a number if it is a distance.
 pub(super) fn is_ranked(value: Expr, descending: bool) -> Expr {
     let (op, bound) = match descending {
         true => (CompareOp::Gt, 0.0),
@@ -103,7 +104,8 @@ fn wrong_call() -> Failure {
 }
 
 impl Binder<'_> {
-    /// Binds a call of `rrf` as a window call. The rankings become its sort order, and [`OPTIONS`] its arguments.
+    /// Binds a call of `rrf` (reciprocal rank fusion) as a window call. The rankings become the window's sort keys, and the
+    /// values of [`OPTIONS`] become the call's arguments.
     pub(super) fn fusion_call(&mut self, call: &ast::Function) -> Result<WindowCall> {
         let ast::FunctionArguments::List(list) = &call.args else {
             return Err(wrong_call());

@@ -18,7 +18,8 @@ pub(super) fn check_distinct_on(on: &[Expr], keys: &[SortKey]) -> Result<()> {
 }
 
 impl Binder<'_> {
-    /// Breaks the ties of an order so that the values of a set-returning function keep their sequence.
+    /// Appends the input row number to the sort `keys`, so that tied rows stay in the order in which a set-returning
+    /// function produced them.
     pub(super) fn keep_set_order(&mut self, rel: Rel, keys: &mut Vec<SortKey>) -> Rel {
         let id = self.column_id();
         keys.push(SortKey {

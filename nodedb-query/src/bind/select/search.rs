@@ -73,8 +73,8 @@ pub(super) fn aggregate_of(
     }
 }
 
-/// Builds an expression for the position of the last row that `LIMIT` and `OFFSET` return, raised to at least `least`. It
-/// is NULL if there is no limit.
+/// Builds an expression for `LIMIT` plus `OFFSET`, or for `least` if that is greater. The expression is NULL if there is no
+/// limit.
 pub(super) fn page_end(limits: &Limits, least: i64) -> Expr {
     let count = |e: &Option<Expr>| e.clone().unwrap_or(null(DataType::Int8));
     let arguments = vec![count(&limits.limit), count(&limits.offset), bigint(least)];

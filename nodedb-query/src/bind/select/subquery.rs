@@ -18,7 +18,7 @@ impl Binder<'_> {
         Ok(subquery(SubqueryKind::Scalar, query, None))
     }
 
-    /// `ARRAY(SELECT …)`: the values of the only column, in the order of the query.
+    /// Binds `ARRAY(SELECT …)`, which collects the values of the query's single column in order.
     pub(in crate::bind) fn array_subquery(&mut self, query: &ast::Query) -> Result<Expr> {
         let mut query = self.inner(query)?;
         let order = expose_order(&mut query.rel);

@@ -12,7 +12,8 @@ use nodedb_types::{DataType, Failure, Result, Value};
 use super::target::Target;
 use crate::bind::Binder;
 
-/// Conditions over the target's scan, each with the rows that must satisfy it.
+/// The conditions on written rows that must be checked by a separate query. Each is stored with the kind of rows that it
+/// applies to, and the violation to report.
 #[derive(Clone, Default)]
 pub(super) struct Conditions(Vec<(Checked, Violation, Expr)>);
 
@@ -22,8 +23,8 @@ fn needs_query(condition: &Expr) -> bool {
 }
 
 impl Conditions {
-    /// Moves all row policy checks into these conditions if any of them needs a query. Returns the checks that remain to be
-    /// run row by row.
+    /// Takes over all the row policy checks in `policies` if any of them has a subquery or calls a routine. Returns the
+    /// checks that the caller must still run row by row.
     pub fn take_policies(&mut self, rows: Checked, policies: Vec<RowCheck>) -> Vec<RowCheck> {
         if !policies.iter().any(|(_, e)| needs_query(e)) {
             return policies;
@@ -34,8 +35,8 @@ impl Conditions {
         vec![(None, Expr::bool(true))]
     }
 
-    /// Takes over the row policy condition on the existing rows that an upsert may change, if it needs a query. Otherwise
-    /// returns the condition, to be checked row by row.
+    /// Takes over `allowed` if it has a subquery or calls a routine. Otherwise returns it, to be checked row by row.
+    /// `allowed` is the row policy condition on the existing rows that an upsert may change.
     pub fn take_allowed(&mut self, allowed: Expr) -> Option<Expr> {
         if !needs_query(&allowed) {
             return Some(allowed);
@@ -45,7 +46,8 @@ impl Conditions {
         None
     }
 
-    /// Copies the conditions on updated rows so that they apply to the rows that an `UPDATE` moves into another partition.
+    /// Returns a copy of the conditions that applies to inserted rows. It is used for the rows that an `UPDATE` moves into
+    /// another partition.
     pub fn of_moved_rows(&self) -> Conditions {
         let all = self.0.iter().cloned();
         Conditions(

@@ -55,7 +55,7 @@ impl Conflict {
         }
     }
 
-    /// Whether it is `DO UPDATE` with a `WHERE`.
+    /// Whether the action is `DO UPDATE` with a `WHERE` condition.
     pub fn is_conditional(&self) -> bool {
         matches!(&self.action, Action::Update { condition, .. } if condition.is_some())
     }

@@ -16,8 +16,8 @@ use crate::bind::{Binder, document, type_of};
 /// What makes an object of names and values.
 const OBJECT: &str = "jsonb_build_object";
 
-/// For each target of an `INSERT`, the field name if it is a document field, or `None` if it is a column. A field's target
-/// position is that of the document column.
+/// For each target of an `INSERT`, the name of the document field, or `None` if the target is a column. In the list of
+/// target positions, a field has the position of the document column.
 pub(super) type Fields = Vec<Option<String>>;
 
 fn text(value: &str) -> Expr {
@@ -64,7 +64,7 @@ fn members_of(object: &Expr) -> Option<Vec<(String, Expr)>> {
     pairs.collect()
 }
 
-/// A field that a `SET` list names.
+/// The path of a document field that a `SET` list names.
 pub(super) struct AssignedPath {
     column: usize,
     steps: Vec<String>,

@@ -144,7 +144,8 @@ impl WriteTemplate {
         )
     }
 
-    /// Plans a write whose input `batches` are already computed, in the layout that the write's sink expects.
+    /// Plans a write from input rows that are already computed. `batches` must have the column layout that the write
+    /// expects.
     pub(super) fn with_input(&self, batches: Vec<RecordBatch>, given: &Given<'_>) -> Result<Plan> {
         let checks = &self.checks(given)?;
         if self.is_row_by_row() {
@@ -154,7 +155,8 @@ impl WriteTemplate {
         self.plan(WriteSource::Ready { batches, sink }, arbiters, given)
     }
 
-    /// Returns the input of the write, either given rows or a planned read, in the layout that the write's sink expects.
+    /// Returns the input of the write: either precomputed rows or a planned read. Both have the column layout that the
+    /// write expects.
     pub(super) fn input(&self, given: &Given<'_>) -> Result<Input> {
         let read =
             |query| Ok::<_, Failure>(Input::Read(Box::new(access::plan_query(query, given)?)));

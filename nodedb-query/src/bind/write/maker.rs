@@ -66,8 +66,8 @@ impl Bound {
         }
     }
 
-    /// Whether this statement is a write that fires triggers, keeps a history or routes rows to partitions. If so, its
-    /// [`RowMaker`] does not complete or check rows, and they must be written with [`Bound::plan_rows`].
+    /// Whether this write fires triggers, keeps a history or routes rows to partitions. If so, its [`RowMaker`] does not
+    /// compute defaults or run checks, and the caller must pass the rows to [`Bound::plan_rows`].
     pub fn holds_rows(&self) -> bool {
         matches!(&self.template, Template::Write(write) if write.holds_rows())
     }
@@ -193,7 +193,8 @@ impl RowMaker {
         self.complete(given)
     }
 
-    /// The first step of [`RowMaker::make`]. It evaluates no expression.
+    /// Starts building a row from the parameter values, without evaluating any expression. This is the first step of
+    /// [`RowMaker::make`].
     pub fn begin(&mut self, given: &mut [Value]) -> Result<()> {
         self.values.clear();
         if self
@@ -279,9 +280,9 @@ impl RowMaker {
         self.checks.is_only_not_null() && self.cells.iter().all(is_plain)
     }
 
-    /// Makes a row from the bytes of all columns of the collection, as `nodedb_types::row` has them. The caller has
-    /// checked that each fits its column's type. `None` when the row does not fit the collection:
-    /// [`RowMaker::make`] says why.
+    /// Builds a row from one encoded cell per table column, in the format of `nodedb_types::row`. The caller must have
+    /// checked that each cell fits its column's type. Returns `None` if the table rejects the row; call [`RowMaker::make`]
+    /// to get the error.
     pub fn make_of_cells(&mut self, cells: &[Option<&[u8]>]) -> Option<NewRow<'_>> {
         debug_assert!(self.takes_cells() && cells.len() == self.types.len());
         let mut columns = self.collection.columns.iter().zip(cells);

@@ -209,8 +209,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Derives a write for each leaf partition from the write on the partitioned table. `queried` holds the conditions of
-    /// that write's check queries.
+    /// Derives a write for each leaf partition from `of`, the write on the partitioned table. `queried` holds the
+    /// conditions on written rows that must be checked by a query.
     pub(super) fn leaf_writes(
         &mut self,
         of: &WriteTemplate,

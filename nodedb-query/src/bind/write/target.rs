@@ -33,7 +33,7 @@ const WINDOWS: &str = "that return window functions";
 
 pub(super) struct Target {
     pub scan: Scan,
-    /// The table under its own column names, for its constraints and generated columns.
+    /// The base table with its own column names. Constraints and generated columns are bound against it.
     pub table: NamedRelation,
     /// The table or view as the statement sees it.
     pub relation: NamedRelation,
@@ -127,8 +127,8 @@ impl Target {
         checks
     }
 
-    /// Returns the table positions of the view's leading columns, up to the first one that cannot be written. Returns
-    /// `None` if the target is a table.
+    /// For an `INSERT` into a view, returns the base table positions of the view's columns, stopping at the first read-only
+    /// column. Returns `None` if the target is a table.
     pub fn leading_columns(&self) -> Option<Vec<usize>> {
         let positions = self.views.first()?.positions.iter();
         Some(positions.map_while(|position| *position).collect())
@@ -576,8 +576,8 @@ impl Binder<'_> {
         self.as_writer_of(target, |binder| binder.may_write(table, how, columns))
     }
 
-    /// If the statement reads a column of a target view, marks all columns that the view's query references as read. Call
-    /// this after all of the statement's expressions are bound.
+    /// For a write through a view: if the statement reads any column of the view, marks all columns that the view's query
+    /// references as read. Call this after all of the statement's expressions are bound.
     pub(super) fn read_through_views(&mut self, target: &Target) {
         for level in &target.views {
             if self.has_named(&level.columns) {
@@ -586,7 +586,8 @@ impl Binder<'_> {
         }
     }
 
-    /// The relation `excluded` of an upsert into a view. `proposed`: the table's columns in the proposed row.
+    /// Builds the `excluded` relation for an upsert into a view. `proposed` holds the column ids of the row proposed for
+    /// the base table.
     pub(super) fn excluded_of_view(
         &mut self,
         target: &Target,

@@ -80,7 +80,7 @@ pub fn trigger_condition(
     Ok(text)
 }
 
-/// The triggers of a `TRUNCATE` of this table.
+/// Returns the triggers that `TRUNCATE` fires on this table, if any.
 pub fn truncate_triggers(
     table: &Collection,
     context: &BindContext<'_>,
@@ -134,7 +134,7 @@ pub(super) fn fold(triggers: &Arc<Triggers>, given: &Given<'_>) -> Result<Arc<Tr
     Ok(Arc::new(folded))
 }
 
-/// Whether a write that assigns these columns fires a trigger for an event.
+/// Whether `trigger` fires on `event`. `assigned` lists the columns that the write updates.
 pub(super) fn is_fired(trigger: &Trigger, event: Event, assigned: &[usize]) -> bool {
     let is_named =
         trigger.columns.is_empty() || trigger.columns.iter().any(|at| assigned.contains(at));
@@ -276,7 +276,7 @@ impl Binder<'_> {
         Ok(Some(Condition { expr, reads }))
     }
 
-    /// The relations `old` and `new`, with new ids for their columns.
+    /// Builds the scope of a trigger's condition: the relations `old` and `new`, with fresh column ids.
     pub(in crate::bind) fn versions(&mut self, table: &Collection) -> Result<(Versions, Scope)> {
         let mut row = |name: &str| -> Result<(Vec<ColumnId>, NamedRelation)> {
             let ids: Vec<ColumnId> = table.columns.iter().map(|_| self.column_id()).collect();

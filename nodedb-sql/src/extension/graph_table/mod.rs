@@ -34,7 +34,7 @@ pub struct PathPattern {
 #[derive(Debug, Clone, Default)]
 pub struct ElementPattern {
     pub variable: Option<Ident>,
-    /// The labels of which the element must have at least one. Empty matches any label.
+    /// The labels to match. The element must have at least one of them. An empty list matches any label.
     pub labels: Vec<Ident>,
     pub condition: Option<Expr>,
 }
@@ -51,17 +51,17 @@ pub struct EdgePattern {
 #[derive(Debug, Clone)]
 pub struct Quantifier {
     pub min: Expr,
-    /// `None`: unbounded.
+    /// The maximum number of repetitions, or `None` if there is no limit.
     pub max: Option<Expr>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// `->`
+    /// The edge points from left to right: `->`.
     Right,
-    /// `<-`
+    /// The edge points from right to left: `<-`.
     Left,
-    /// `-`
+    /// The edge may point in either direction: `-`.
     Any,
 }
 

@@ -15,7 +15,7 @@ use crate::extension;
 use crate::grammar::{Grammar, ParseError, ParseResult, is, is_any, unsupported};
 use crate::temporal::Temporal;
 
-/// The argument of `GRAPH_TABLE`, if the parser is at its beginning.
+/// Parses the argument of `GRAPH_TABLE`. Returns `None` if the parser is not at the start of such an argument.
 pub(crate) fn argument(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     let before = |count| Some(&parser.token_at(parser.index().checked_sub(count)?).token);
     if *before(1)? != Token::LParen || !is(before(2)?, "graph_table") {

@@ -19,9 +19,9 @@ pub enum CatalogType {
     /// `varchar` without a length.
     Varchar,
     Varchars,
-    /// `int2vector` and `oidvector`: integers with spaces between them, as a text.
+    /// `int2vector` or `oidvector`. A value is stored as text: integers separated by spaces.
     Numbers(DataType),
-    /// An OID that is read and shown as the name of its object.
+    /// An object identifier type such as `regclass`. A value is an OID, but its input and output are the object's name.
     Registered(Registry),
     /// An array of an object identifier type. Only `regclass` and `regtype` have array types.
     AllRegistered(Registry),
@@ -34,9 +34,9 @@ pub enum Registry {
     Type,
     Schema,
     Role,
-    /// A routine by its name alone.
+    /// `regproc`: a routine that is identified by its name alone.
     Routine,
-    /// A routine with the types of its arguments.
+    /// `regprocedure`: a routine that is identified by its name and argument types.
     Signature,
 }
 
@@ -116,7 +116,7 @@ impl CatalogType {
         self.entry().3
     }
 
-    /// The type of its arrays, if there is one.
+    /// Returns the array type that has this type as its element, if there is one.
     pub fn array(self) -> Option<CatalogType> {
         CatalogType::all().find(|array| array.element() == Some(self))
     }

@@ -10,8 +10,8 @@ use crate::geo::{Kind, SRID_WGS84, Subtype};
 
 use crate::value::{DataType, Element};
 
-/// The OIDs of the types. Built-in types have PostgreSQL's OIDs. Extension types, whose OIDs PostgreSQL assigns at run
-/// time, have fixed OIDs above its last built-in one.
+/// The OIDs of the types. Built-in types have the same OIDs as in PostgreSQL. Extension types have no fixed OIDs in
+/// PostgreSQL; here they have fixed ones above the built-in range.
 pub mod oid {
     pub const BOOL: u32 = 16;
     pub const BYTEA: u32 = 17;
@@ -42,13 +42,13 @@ pub mod oid {
     /// Types that users define, and the row types of relations, have OIDs from here on.
     pub const FIRST_USER: u32 = 3 << 28;
 
-    /// The OID of the type that a catalog object defines. That of its array type is one more.
+    /// Returns the OID of the type that the catalog object `id` defines. The OID of the matching array type is one higher.
     pub fn of_type(id: crate::CollectionId) -> u32 {
         FIRST_USER + 2 * id.0
     }
 
-    /// Returns the id of the catalog object that defines the type with this OID, or its element type. `None` for a built-in
-    /// type.
+    /// Returns the id of the catalog object that defines the type with this OID. For an array type, that is the object that
+    /// defines the element type. `None` for a built-in type.
     pub fn object_of(oid: u32) -> Option<crate::CollectionId> {
         Some(crate::CollectionId(oid.checked_sub(FIRST_USER)? / 2))
     }
@@ -116,7 +116,7 @@ impl DataType {
         array.map_or(self.definition().oid, |array| array.oid)
     }
 
-    /// The type of an OID, without modifiers; varchar without a limit is text, also in arrays.
+    /// Looks up a type by its OID. The result has no modifiers, so `varchar` gives `text`, and `varchar[]` gives `text[]`.
     pub fn from_oid(oid: u32) -> Option<DataType> {
         match oid {
             oid::VARCHAR => Some(DataType::Text(None)),
@@ -130,7 +130,7 @@ impl DataType {
         }
     }
 
-    /// `pg_type.typlen`: bytes in PostgreSQL's memory, -1 for values of varying length.
+    /// The size in bytes of a value in PostgreSQL's memory (`pg_type.typlen`). -1 for types of variable length.
     pub fn typlen(&self) -> i16 {
         match self {
             DataType::Array(_) => -1,
@@ -143,8 +143,8 @@ impl DataType {
         !matches!(self, DataType::Array(_)) && self.definition().is_json
     }
 
-    /// `atttypmod`: length, precision and scale, dimensions or subtype as PostgreSQL, pgvector
-    /// and PostGIS pack them; -1 for none.
+    /// Returns the type's `atttypmod`, or -1 if it has no modifier. The length, precision and scale, dimensions or subtype
+    /// are packed as in PostgreSQL, pgvector and PostGIS.
     pub fn type_modifier(&self) -> i32 {
         let spatial =
             |srid: i32, kind: Option<Kind>| srid << 8 | (kind.map_or(0, Kind::code) as i32) << 2;
@@ -188,8 +188,8 @@ impl DataType {
         }
     }
 
-    /// The type that [`DataType::spelling`] wrote; None for any other text. An enum or a row type is not linked to its
-    /// definition yet, see [`DataType::linked`].
+    /// Parses a type name that [`DataType::spelling`] wrote. `None` for any other text. An enum or a row type is returned
+    /// without its definition, see [`DataType::linked`].
     pub fn from_spelling(text: &str) -> Option<DataType> {
         if let Some(element) = text.strip_suffix("[]") {
             let element = Element::of(DataType::from_spelling(element)?)?;

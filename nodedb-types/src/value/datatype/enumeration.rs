@@ -93,7 +93,7 @@ impl Enum {
         Enum::registered(self.0.0.oid, name, labels.into(), newest)
     }
 
-    /// The enum behind a type. `None` for other types, and if it is not linked to its definition.
+    /// Returns the enum definition of a type. `None` if the type is not an enum, or is not linked to its definition.
     pub fn of(data_type: DataType) -> Option<Enum> {
         match data_type {
             DataType::Logical(_) => data_type.pin().map(Enum),
@@ -135,7 +135,7 @@ impl Enum {
         found.ok().map(|at| by_text[at])
     }
 
-    /// Reads a label. 22P02 if the type has no such label.
+    /// Converts a label to its enum value. Fails with 22P02 if the enum has no such label.
     pub(super) fn input(&self, text: &str) -> Result<Value> {
         let Some(at) = self.position(text) else {
             let name = self.data_type().name();
@@ -167,8 +167,8 @@ impl Label {
         Err(Failure::new(SqlState::InvalidName, message).with_detail(detail))
     }
 
-    /// Inserts a label at a position. Fails with 54000 if there are too many labels, or if no free number is left between
-    /// its neighbours.
+    /// Inserts an enum label at position `at`, with a stored number between those of its neighbours. Fails with 54000 if
+    /// there are too many labels, or if no such number is free.
     pub fn insert(labels: &mut Vec<Label>, at: usize, text: &str) -> Result<()> {
         Label::check(text)?;
         if labels.len() >= ENUM_LABELS_MAX {

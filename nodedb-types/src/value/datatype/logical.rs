@@ -18,9 +18,9 @@ use crate::value::Value;
 pub enum Storage {
     Int8,
     Text,
-    /// A `bytea`, with the length that the type declares, or 0.
+    /// Stored as `bytea`. The number is the length that the type declares, or 0 if it declares none.
     Bytes(u32),
-    /// An `int8` that stands for a label.
+    /// Stored as an `int8` that stands for an enum label.
     Enum(Version),
 }
 
@@ -31,7 +31,8 @@ pub struct LogicalType {
     pub(super) storage: Storage,
 }
 
-/// The stored form of a value of a logical type. `T` and `B` are owned or borrowed.
+/// The stored form of a value of a logical type. `T` is the type for text and `B` the type for bytes; both can be owned or
+/// borrowed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Datum<T = String, B = Box<[u8]>> {
     Int8(i64),
@@ -56,7 +57,7 @@ pub struct LogicalValue<T = String, B = Box<[u8]>> {
     datum: Datum<T, B>,
 }
 
-/// Input, output and casts of a logical type. Both input functions validate the value.
+/// The input, output and cast functions of a logical type. Both `input` and `receive` validate the value.
 pub struct Methods {
     /// Reads the text form.
     pub input: fn(&str) -> Result<Datum>,
@@ -81,7 +82,8 @@ pub struct Cast {
 }
 
 impl Cast {
-    /// The cast between two types, of which at least one is a logical type. It does not apply a length.
+    /// Looks up the cast between two types, at least one of which is a logical type. The cast does not enforce the target's
+    /// length modifier.
     pub fn find(from: DataType, to: DataType) -> Option<&'static Cast> {
         let (from, to) = (from.without_length(), to.without_length());
         let mut casts = [from, to].into_iter().flat_map(|side| match side {
@@ -91,7 +93,7 @@ impl Cast {
         casts.find(|cast| cast.from == from && cast.to == to)
     }
 
-    /// The error of a conversion that was called with a value of another type.
+    /// Creates the error for a cast function that was given a value of the wrong type.
     pub(super) fn wrong_value(value: &Value) -> Failure {
         Failure::internal(format!("unexpected value in a cast: {value:?}"))
     }
@@ -133,7 +135,8 @@ impl DataType {
         }
     }
 
-    /// The type without a [length](DataType::length). Other modifiers stay.
+    /// Returns the type without its declared [length](DataType::length), as in `vector(3)` or `bit(8)`. Other modifiers are
+    /// kept.
     #[inline]
     pub fn without_length(self) -> DataType {
         match self {
@@ -256,7 +259,8 @@ impl<T: AsRef<str>, B: AsRef<[u8]>> LogicalValue<T, B> {
         }
     }
 
-    /// The datum by which it is compared, if the type has a [normal form](TypeDefinition::normal_form).
+    /// Returns the canonical datum by which the value is compared. `None` if its type has no [normal
+    /// form](TypeDefinition::normal_form).
     pub fn normal_form(&self) -> Option<Datum> {
         match self.datum() {
             Datum::Int8(_) => None,
@@ -311,7 +315,7 @@ impl<T: AsRef<str>, B: AsRef<[u8]>> LogicalValue<T, B> {
         })
     }
 
-    /// The datum as a value of the physical type, for an encoder.
+    /// Borrows the value as a value of its underlying physical type, for encoding.
     pub(crate) fn physical(&self) -> ValueRef<'_> {
         match self.datum() {
             Datum::Int8(number) => ValueRef::Int8(number),

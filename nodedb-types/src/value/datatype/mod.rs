@@ -44,7 +44,7 @@ pub enum DataType {
     Int8,
     Float4,
     Float8,
-    /// `NUMERIC` or `NUMERIC(precision, scale)`, to 38 digits.
+    /// `NUMERIC`, or `NUMERIC(precision, scale)` with a precision of at most 38 digits.
     Numeric(Option<(u8, u8)>),
     /// `NUMERIC(precision, scale)` with more than 38 digits, or with a scale that is negative or above the precision. As
     /// with [`DataType::Rounded`], only declarations and casts have this type; values and expressions are plain `NUMERIC`.
@@ -60,8 +60,9 @@ pub enum DataType {
     Timestamp,
     TimestampTz,
     Interval,
-    /// A time type with a precision, such as `timestamp(n)`, with n fractional digits of a second. Only declarations and
-    /// casts have this type; values and expressions have the [unrounded](DataType::unrounded) type.
+    /// A time type with a declared precision, such as `timestamp(3)`. The number is the count of fractional digits of a
+    /// second. Only declarations and casts have this type; values and expressions have the [unrounded](DataType::unrounded)
+    /// type.
     Rounded(Temporal, u8),
     Jsonb,
     /// `VECTOR(n)`; `None` for an expression whose dimension is not known.
@@ -91,7 +92,8 @@ impl DataType {
         is_valid.then_some(DataType::WideNumeric(precision as u16, scale as i16))
     }
 
-    /// Whether it is a logical type with a [normal form](TypeDefinition::normal_form).
+    /// Whether this is a logical type whose values are compared by a canonical [normal form](TypeDefinition::normal_form),
+    /// not by their stored form.
     pub fn has_normal_form(&self) -> bool {
         matches!(self, DataType::Logical(_)) && self.definition().normal_form.is_some()
     }

@@ -79,7 +79,8 @@ thread_local! {
         const { RefCell::new([const { None }; CACHED]) };
 }
 
-/// Looks up the definition for a handle. `None` for [`Handle::NONE`], and if a sweep has removed the definition.
+/// Looks up the type definition for a handle. `None` for [`Handle::NONE`], and if the registry has removed the definition
+/// as unused.
 pub(super) fn find(handle: Handle) -> Option<Pin> {
     if handle == Handle::NONE {
         return None;
@@ -99,7 +100,8 @@ fn used(definition: &Arc<Definition>) -> Arc<Definition> {
     definition.clone()
 }
 
-/// Registers a definition. Row types with equal content share one, so that they are equal types.
+/// Registers the definition of an enum or a row type. Row types with the same content share one definition, so they compare
+/// equal.
 pub(super) fn register(oid: u32, name: Option<RelationName>, body: Body) -> Pin {
     let (content, bytes) = match &body {
         Body::Row(fields) => (Some(HASHER.hash_one((oid, &name, fields))), fields.bytes()),

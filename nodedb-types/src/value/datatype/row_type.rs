@@ -12,8 +12,8 @@ use crate::sqlstate::SqlState;
 
 /// The type of a row value.
 ///
-/// All versions of a composite type are equal, because they read each other's values. Other row types are equal if they
-/// have the same name and fields.
+/// All versions of a composite type compare equal, because each can read values that the others wrote. Other row types are
+/// equal if they have the same name and fields.
 #[derive(Clone, Copy, Debug)]
 pub struct RowType {
     oid: u32,
@@ -111,7 +111,7 @@ pub(crate) fn in_order(fields: impl IntoIterator<Item = (String, DataType)>) -> 
 }
 
 impl RowType {
-    /// The pseudo-type `record`. Each of its values has a type of its own.
+    /// The pseudo-type `record`. Each value carries its own concrete row type.
     pub const ANY: RowType = RowType {
         oid: oid::RECORD,
         handle: Handle::NONE,
@@ -200,7 +200,8 @@ impl RowType {
         self.read(|fields| fields.depth)?
     }
 
-    /// The five-byte prefix that identifies this type in an encoded value whose declared type is [`RowType::ANY`].
+    /// Returns the five-byte tag that identifies this row type. The tag precedes an encoded value wherever the declared
+    /// type is only `record` ([`RowType::ANY`]).
     pub(crate) fn tag(self) -> [u8; 5] {
         let [a, b, c, d] = self.handle.0.to_le_bytes();
         [a, b, c, d, u8::from(self.is_composite)]

@@ -115,7 +115,7 @@ pub struct ArrayDefinition {
 #[derive(Clone, Copy)]
 pub struct LengthModifier {
     pub max: u32,
-    /// Fails for a stored value that does not fit the length.
+    /// Checks a stored value against the declared length, and fails if it does not fit.
     pub check: fn(&[u8], usize) -> Result<()>,
 }
 
@@ -124,7 +124,7 @@ pub type NormalForm = fn(Datum<&str, &[u8]>) -> Datum;
 
 /// The definition of a type, independent of modifiers such as a length.
 pub struct TypeDefinition {
-    /// The type without modifiers, or with the largest length where it must have one.
+    /// The type without modifiers. A type that requires a length has the maximum length here.
     pub data_type: DataType,
     pub oid: u32,
     /// The name that PostgreSQL prints, such as `integer`.
@@ -141,15 +141,16 @@ pub struct TypeDefinition {
     pub length: i16,
     /// `pg_type.typcategory`.
     pub category: &'static str,
-    /// Whether an overload for this type wins over others of its category.
+    /// Whether this is a preferred type of its category. Overload resolution favours preferred types.
     pub is_preferred: bool,
     pub comparison: Comparison,
     /// The number of fractional digits of a second, for date and time types.
     pub datetime_precision: Option<u8>,
-    /// Whether the text form is a JSON document, which JSON output nests without quotes.
+    /// Whether the type's text form is a JSON document. JSON output embeds such a value directly instead of quoting it as a
+    /// string.
     pub is_json: bool,
-    /// The input, output and cast functions of a logical type. `None` for other types, which the module `text` and the
-    /// protocols handle.
+    /// The input, output and cast functions of a logical type. `None` for other types; their conversions are in the module
+    /// `text` and in the protocols.
     pub methods: Option<&'static Methods>,
     pub length_modifier: Option<LengthModifier>,
     /// A function that maps equal values to one canonical datum, by which they are compared, grouped and indexed. Set only
@@ -202,7 +203,7 @@ fn bad_binary(type_name: &str) -> Failure {
 }
 
 impl DataType {
-    /// The definition of the type; for an array, that of its elements.
+    /// Returns the definition of the type. For an array type, it returns the definition of the element type.
     pub fn definition(&self) -> &'static TypeDefinition {
         match self {
             DataType::Bool => &BOOL,

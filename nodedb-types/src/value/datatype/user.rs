@@ -7,7 +7,7 @@ use crate::quote::quoted;
 use crate::value::Element;
 
 impl DataType {
-    /// The type of an array's elements. Any other type is returned as it is.
+    /// Returns the element type if this is an array type, and otherwise the type itself.
     pub fn element_or_self(&self) -> DataType {
         match *self {
             DataType::Array(element) => element.into(),
@@ -65,8 +65,8 @@ impl DataType {
         }
     }
 
-    /// Links the type to the definition that `find` returns for its [`DataType::user_oid`]. Returns `None` if that changes
-    /// nothing.
+    /// Returns this enum or row type linked to its catalog definition, which `find` looks up by [`DataType::user_oid`].
+    /// `None` if there is no such definition, or if the type is already linked to it.
     pub fn linked(&self, find: impl FnOnce(u32) -> Option<DataType>) -> Option<DataType> {
         let found = find(self.user_oid()?).filter(|found| found.handle() != self.handle())?;
         match self {
@@ -95,7 +95,7 @@ impl DataType {
         }
     }
 
-    /// The comparison operators of the type. A row has those that all of its fields have.
+    /// Returns the comparison operators that the type supports. A row type supports an operator only if all its fields do.
     pub fn comparison(&self) -> Comparison {
         match self.element_or_self() {
             DataType::Record(row) => row.comparison(),

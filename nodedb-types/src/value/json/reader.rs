@@ -308,8 +308,8 @@ fn is_number(token: &[u8]) -> bool {
     rest.is_empty()
 }
 
-/// Rewrites a JSON number without its exponent, as PostgreSQL prints a `numeric`, keeping its decimal places. The zeros
-/// that this adds are subtracted from the budget `expansion`. `None` if they exceed it.
+/// Rewrites a JSON number without an exponent, keeping its decimal places, as PostgreSQL prints a `numeric`. `expansion` is
+/// the number of zeros that may still be added, and is reduced accordingly. `None` if more zeros are needed.
 pub fn decimal(token: &str, expansion: &mut usize) -> Option<String> {
     let (mantissa, exponent) = match token.split_once(['e', 'E']) {
         Some((mantissa, exponent)) => (mantissa, exponent.parse::<i64>().ok()?),

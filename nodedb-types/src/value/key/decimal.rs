@@ -61,7 +61,8 @@ fn encode_size(digits: &[u8], scale: i32, out: &mut Vec<u8>) {
     out.push(END);
 }
 
-/// The value and the number of bytes it took; None for bytes that [`encode`] does not write.
+/// Decodes the numeric key at the start of `bytes`. Returns the value and the number of bytes read, or `None` for bytes
+/// that [`encode`] did not write.
 pub(super) fn decode(bytes: &[u8]) -> Option<(Numeric, usize)> {
     let flip = match *bytes.first()? {
         ZERO => return Some((Numeric::ZERO, 1)),

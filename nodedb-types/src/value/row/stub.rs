@@ -29,7 +29,7 @@ pub struct OutOfLine {
     pub column: usize,
     /// The value's byte range within the row's concatenated out-of-line values. It is never empty.
     pub bytes: Range<usize>,
-    /// The first byte of the value. It tells a JSON object from other documents.
+    /// The first byte of the value. It shows whether a JSON document is an object, without reading the out-of-line value.
     pub first_byte: u8,
 }
 
@@ -58,10 +58,11 @@ pub fn is_stub(row: &[u8]) -> bool {
     row.first() == Some(&VERSION)
 }
 
-/// Splits a row above [`ROW_BYTES_MAX`] into a stub and its out-of-line values. The stub's storage place is left at 0.
+/// Splits a row above [`ROW_BYTES_MAX`] into the values to store out of line and a stub (the rest of the row). The storage
+/// location of these values is left at 0 in the stub.
 ///
-/// The columns in `candidates` are moved out of line in order, until the rest fits with `room` bytes to spare. Fails with
-/// 54000 if the rest is still too large.
+/// The columns in `candidates` are moved out of line in order, until the stub fits with `room` bytes to spare. Fails with
+/// 54000 if the stub is still too large.
 pub fn split<'a>(
     row: &'a [u8],
     candidates: &[usize],
@@ -101,8 +102,8 @@ pub fn split<'a>(
     Ok((stub, moved.into_iter().map(|(_, value)| value).collect()))
 }
 
-/// Returns a copy of a stub row with a new storage place for its out-of-line values. Fails with XX001 if the row is not a
-/// stub.
+/// Returns a copy of a stub (a row whose long values are stored out of line) that points to `place` as the location of
+/// those values. Fails with XX001 if the row is not a stub.
 pub fn with_place(stub: &[u8], place: u32) -> Result<Vec<u8>> {
     let view = RowView::new(stub)?;
     if !view.is_stub() {
@@ -113,8 +114,8 @@ pub fn with_place(stub: &[u8], place: u32) -> Result<Vec<u8>> {
     Ok(placed)
 }
 
-/// Returns the header of the ordinary (non-stub) row that has these cells, and the total length of that row. The cells'
-/// bytes follow the header in order.
+/// Builds the header for a row that has all these cells inline, including those now stored out of line. Returns the header
+/// and the total length of the row. The cells' bytes must follow the header in order.
 ///
 /// Fails with 54000 if the row would be 4 GiB or more.
 pub fn header_of(cells: &[Cell<'_>]) -> Result<(Vec<u8>, usize)> {
@@ -139,7 +140,8 @@ pub fn header_of(cells: &[Cell<'_>]) -> Result<(Vec<u8>, usize)> {
 }
 
 impl<'a> RowView<'a> {
-    /// Splits a stub's trailer from its column data, which ends at `end`, and validates the trailer.
+    /// Separates and validates the trailer that lists a row's out-of-line values. The trailer follows the column data,
+    /// which ends at `end`.
     #[cold]
     pub(super) fn split_trailer(mut self, end: usize) -> Result<RowView<'a>> {
         let parts = self.data.split_at_checked(end).filter(|(_, trailer)| {
@@ -160,7 +162,8 @@ impl<'a> RowView<'a> {
         Ok(self)
     }
 
-    /// If this row is a stub, appends its trailer to `row`, which makes `row` a stub with the same out-of-line values.
+    /// Makes `row` refer to the same out-of-line values as this row, by appending this row's trailer. If this row has no
+    /// such values, `row` is returned unchanged.
     pub(super) fn with_trailer(&self, mut row: Vec<u8>) -> Vec<u8> {
         if self.is_stub() {
             row[0] = VERSION;
@@ -186,7 +189,7 @@ impl<'a> RowView<'a> {
         !self.trailer.is_empty()
     }
 
-    /// The storage place of the row's out-of-line values. `None` if it has no such values.
+    /// The location of the row's out-of-line values in this node's store. `None` if the row has no such values.
     pub fn place(&self) -> Option<u32> {
         self.trailer.first_chunk().copied().map(u32::from_le_bytes)
     }

@@ -19,7 +19,7 @@ pub enum Encoding {
     Latin9,
     /// Windows code page 1252.
     Win1252,
-    /// No conversion. Bytes that become text must be UTF-8.
+    /// No conversion is done. Input must still be valid UTF-8 to be accepted as text.
     SqlAscii,
 }
 

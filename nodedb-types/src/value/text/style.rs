@@ -18,9 +18,9 @@ pub struct Style {
 pub struct Formats {
     pub dates: DateStyle,
     pub intervals: IntervalStyle,
-    /// `extra_float_digits`, from -15 to 0. `None`: the shortest exact form.
+    /// The setting `extra_float_digits`, if it is between -15 and 0. `None` selects the shortest text that round-trips.
     pub float_digits: Option<i8>,
-    /// `bytea_output` is `escape`.
+    /// Whether the setting `bytea_output` is `escape`.
     pub escapes_bytes: bool,
 }
 
@@ -31,7 +31,7 @@ fn innermost(of: DataType) -> DataType {
 }
 
 impl Formats {
-    /// Whether these settings can change the text output of type `of` from the default.
+    /// Whether values of type `of` can be printed differently with these settings than with the defaults.
     pub fn change_output(self, of: DataType) -> bool {
         self != Formats::default()
             && match innermost(of) {
@@ -46,7 +46,7 @@ impl Formats {
             }
     }
 
-    /// Whether these settings can change how a text is parsed as type `of`, compared with the default.
+    /// Whether text can be parsed differently as type `of` with these settings than with the defaults.
     pub fn change_input(self, of: DataType) -> bool {
         let dates = self.dates.order != DateOrder::default();
         let intervals = self.intervals == IntervalStyle::SqlStandard;

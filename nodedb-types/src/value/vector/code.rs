@@ -116,7 +116,7 @@ impl Scale {
         }
     }
 
-    /// The sum of squares that was given to [`encode`].
+    /// The squared norm of the original vector, as it was passed to [`encode`].
     pub fn squared_norm(&self) -> f32 {
         self.squared_norm
     }
@@ -126,13 +126,15 @@ fn is_plain(squared_norm: f32) -> bool {
     (SQUARED_MIN..=SQUARED_MAX).contains(&squared_norm)
 }
 
-/// Returns the size in bytes of each half (coarse and fine) of a quantised vector.
+/// Returns the size in bytes of one half of a quantised vector. The coarse half holds the high 4 bits of each element, and
+/// the fine half the low 4 bits.
 #[inline]
 pub fn half_bytes(dimensions: usize) -> usize {
     dimensions.div_ceil(2)
 }
 
-/// The buffers for the coarse and the fine halves of quantised vectors. Each vector appends [`half_bytes`] bytes to both.
+/// The output buffers for quantised vectors: one for the high 4 bits of each element (coarse), and one for the low 4 bits
+/// (fine). Each vector appends [`half_bytes`] bytes to both.
 #[derive(Clone, Default)]
 pub struct Halves {
     pub coarse: Vec<u8>,
@@ -230,7 +232,8 @@ pub struct CodeProbe {
 }
 
 impl CodeProbe {
-    /// Prepares a query vector. `None` if no bounds can be computed: for the L1 metric, or if the query's norm is unusable.
+    /// Prepares a query vector for comparison with quantised vectors. `None` if no distance bounds can be computed: for the
+    /// L1 metric, or if the query's norm is extremely small or large.
     pub fn new(probe: &Probe) -> Option<CodeProbe> {
         if probe.metric == Metric::L1 || !is_plain(probe.squared_norm) {
             return None;
@@ -278,14 +281,15 @@ impl CodeProbe {
         Some(made)
     }
 
-    /// Returns the dot product of the query with the coarse half of a code, as input for [`CodeProbe::coarse_bounds`].
+    /// Returns the dot product of the query with the coarse half of a quantised vector (the high 4 bits of each element).
+    /// The result is input for [`CodeProbe::coarse_bounds`].
     #[inline]
     pub fn coarse_product(&self, coarse: &[u8]) -> i32 {
         (self.dot)(coarse, &self.a[0], &self.a[1])
     }
 
-    /// Appends a lower bound of the distance for each code. It uses only the coarse halves, so it is looser than
-    /// [`CodeProbe::lower_bound`].
+    /// Appends a lower bound of the distance to each quantised vector. It uses only the high 4 bits of each element, so the
+    /// bounds are looser than those of [`CodeProbe::lower_bound`].
     pub fn coarse_bounds(&self, products: &[i32], of: &[Scale], bounds: &mut Vec<f64>) {
         debug_assert_eq!(products.len(), of.len());
         let middle = MIDDLE * self.sum_a as f64;
@@ -297,8 +301,8 @@ impl CodeProbe {
         }));
     }
 
-    /// Returns a lower bound of the distance that [`Probe::distance`] computes for a vector with this code, unless that
-    /// distance is NaN. The bound is never NaN.
+    /// Returns a lower bound of the distance to a quantised vector. The exact [`Probe::distance`] to the original vector is
+    /// either at least this bound, or NaN. The bound is never NaN.
     #[inline]
     pub fn lower_bound(&self, coarse: &[u8], fine: &[u8], of: &Scale) -> f64 {
         let dot =
@@ -309,9 +313,9 @@ impl CodeProbe {
         self.bound(product as f64, (self.residual, of.residual), of)
     }
 
-    /// Estimates the distance to a quantised vector, from the coarse half of its code or from both halves. `None` if the
-    /// expected relative error exceeds `tolerance`. The error is relative to the squared distance for the Euclidean metric,
-    /// and to the cosine distance otherwise.
+    /// Estimates the distance to a quantised vector from the high 4 bits of its elements (`coarse`), and also from the low
+    /// 4 bits if `fine` is given. `None` if the expected relative error exceeds `tolerance`. The error is relative to the
+    /// squared distance for the Euclidean metric, and to the cosine distance otherwise.
     #[inline]
     pub fn estimate(
         &self,

@@ -6,10 +6,10 @@ use crate::limits::VECTOR_DIMENSIONS_MAX;
 use crate::sqlstate::SqlState;
 use crate::text::format_float4;
 
-/// Reads `[1, 2, 3]`; blanks are allowed around brackets and elements.
+/// Parses a vector such as `[1, 2, 3]`. Blanks are allowed around brackets and elements.
 ///
-/// 22P02 where it is not of that form, 22003 for an element beyond float4, 22000 for NaN,
-/// infinity and for no element at all, 54000 for too many.
+/// Fails with 22P02 for malformed text, 22003 for an element outside the range of `float4`, 22000 for NaN, infinity or an
+/// empty vector, and 54000 for too many elements.
 pub fn parse(text: &str) -> Result<Vec<f32>> {
     parse_as(NAME, text)
 }
@@ -160,8 +160,8 @@ pub(crate) fn parse_element(name: &str, token: &str, bad: impl Fn() -> Failure) 
     Ok(x)
 }
 
-/// Appends the vector's text. Elements are the shortest digits that read back the same, with an
-/// exponent where PostgreSQL's float4 has one.
+/// Appends the text form of a vector. Each element gets the shortest digits that round-trip, and uses scientific notation
+/// where PostgreSQL's `float4` does.
 pub fn format(v: &[f32], out: &mut String) {
     out.push('[');
     for (i, &x) in v.iter().enumerate() {

@@ -50,8 +50,8 @@ pub(super) async fn rename_type(
     Reworded::locked(ddl, &reword, stop).await?.store(ddl).await
 }
 
-/// Stores a new version of a type whose values have a different text form, and rewrites the type's literals in stored
-/// definitions. Fails with 0A000 if a definition would no longer bind, or would have other result types.
+/// Stores a new version of a type when the change alters the text form of its values. It also rewrites the type's literals
+/// in stored definitions. Fails with 0A000 if a definition would no longer bind, or would have other result types.
 ///
 /// `dropped` is the attribute that a cascade removes. Views that need it are dropped too, and the returned notices name
 /// them.

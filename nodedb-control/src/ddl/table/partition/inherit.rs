@@ -178,7 +178,8 @@ pub(super) fn check_definition(
     Ok(())
 }
 
-/// Fails with 0A000 for a constraint of a partitioned table that each partition cannot enforce by itself.
+/// Fails with 0A000 if a partitioned table has a constraint that its partitions cannot enforce separately, such as a unique
+/// key without the partition columns.
 pub fn check_unique(catalog: &Snapshot, name: &RelationName) -> Result<()> {
     let table = catalog.require(name)?;
     let enforcing = || {
@@ -250,7 +251,7 @@ async fn changing(
     Ok(outcome)
 }
 
-/// `CREATE INDEX`.
+/// Runs `CREATE INDEX`, and repeats it on the partitions if the table is partitioned.
 pub async fn create_index(
     ddl: &DdlContext,
     index: &CreateIndex,
@@ -270,7 +271,7 @@ pub async fn create_index(
     }
 }
 
-/// `DROP INDEX`.
+/// Runs `DROP INDEX`, and repeats it on the partitions if the table is partitioned.
 pub async fn drop_index(
     ddl: &DdlContext,
     name: &RelationName,
@@ -285,7 +286,7 @@ pub async fn drop_index(
     }
 }
 
-/// `CREATE`, `ALTER` and `DROP TRIGGER`.
+/// Runs `CREATE`, `ALTER` or `DROP TRIGGER`, and repeats changes of row triggers on the table's partitions.
 pub async fn change_trigger(
     ddl: &DdlContext,
     statement: TriggerStatement,
@@ -299,8 +300,8 @@ pub async fn change_trigger(
     }
 }
 
-/// Returns the operation that repeats a completed column operation of a table on one of its partitions, if one is needed.
-/// `old` is the table's definition before the operation.
+/// Translates a column operation that has run on a partitioned table into the operation to run on one of its partitions.
+/// Returns `None` if the partition needs none. `old` is the table's definition before the operation.
 pub(super) fn column_operation(
     ddl: &DdlContext,
     old: &Arc<Collection>,
@@ -375,8 +376,8 @@ pub(super) fn column_operation(
     })
 }
 
-/// Applies the changes that a locked table has had since `before` to its partitions. With `is_only`, new indexes and keys
-/// and the states of triggers are not propagated.
+/// Propagates the changes of a locked table since the catalog `before` to its partitions. With `is_only`, it skips new
+/// indexes, new keys and the enabled state of triggers.
 pub(super) async fn follow(
     ddl: &DdlContext,
     before: &Snapshot,

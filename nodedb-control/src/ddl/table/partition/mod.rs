@@ -51,7 +51,7 @@ fn check_engine(table: &Collection) -> Result<()> {
     }
 }
 
-/// Makes a new table a partitioned one.
+/// Sets the partition key of a new table from its `PARTITION BY` clause.
 pub fn set_key(ddl: &DdlContext, table: &mut Collection, by: &PartitionBy) -> Result<()> {
     check_engine(table)?;
     if by.strategy == Strategy::List && by.key.len() > 1 {
@@ -354,7 +354,8 @@ async fn detach(
     Ok(())
 }
 
-/// `ALTER INDEX … ATTACH PARTITION`. Indexes correspond by their definitions, so there is nothing to store.
+/// Checks an `ALTER INDEX … ATTACH PARTITION`. Nothing is stored, because a partition's index is matched to its parent's by
+/// comparing their definitions.
 pub fn check_attached_index(
     ddl: &DdlContext,
     parent: &RelationName,
@@ -396,7 +397,7 @@ pub fn check_attached_index(
     }
 }
 
-/// One operation of `ALTER TABLE`, on a table and its partitions.
+/// Runs one `ALTER TABLE` operation on a table and its partitions.
 pub async fn alter(
     ddl: &DdlContext,
     (name, is_only): (&RelationName, bool),
@@ -523,7 +524,7 @@ fn check_operation(
     }
 }
 
-/// Fails with 42P16 if the partition key reads a column.
+/// Fails with 42P16 if the table's partition key depends on the column at position `at`.
 pub(super) fn refuse_key_column(
     ddl: &DdlContext,
     table: &Arc<Collection>,

@@ -105,7 +105,8 @@ impl Restriction {
         Ok(())
     }
 
-    /// The terms of a condition on the view's columns, and their parameters. `None` if no row is affected.
+    /// Builds a SQL condition that selects the view's affected rows, and returns its terms and their parameter values.
+    /// Returns `None` if no row is affected.
     pub(super) fn condition(&self, view: &Collection) -> Result<Option<(Vec<Sql>, Vec<Value>)>> {
         let (mut terms, mut parameters) = (Vec::new(), Vec::new());
         let mut parameter = |value: Value| {
@@ -166,7 +167,7 @@ impl<'a> Collector<'a> {
         };
     }
 
-    /// Whether further events can change the result.
+    /// Whether the collector still needs to see further events to determine the view's affected rows.
     pub(super) fn needs_events(&self) -> bool {
         !self.restriction.is_all() || self.analysis.bucket.is_some()
     }

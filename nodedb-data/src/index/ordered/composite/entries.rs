@@ -64,7 +64,7 @@ impl Field {
 }
 
 impl Composite {
-    /// Whether the entries have the exact values of these columns of the collection.
+    /// Whether the exact values of all these table columns can be read from the index entries.
     pub(super) fn has_values_of(&self, columns: &[usize]) -> bool {
         let readable = &self.columns[..self.readable];
         let has = |wanted: &usize| readable.iter().any(|column| column.position == *wanted);

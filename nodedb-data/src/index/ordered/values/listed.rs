@@ -47,7 +47,7 @@ impl ListWalk {
         }
     }
 
-    /// The number of keys of the list whose entries have all been visited.
+    /// The number of keys that the scan has finished. A key is finished when all its index entries have been visited.
     pub(in crate::index::ordered) fn passed(&self) -> usize {
         self.keys.passed()
     }
@@ -102,8 +102,9 @@ impl ListWalk {
 }
 
 impl Values {
-    /// Calls `see` for each entry that begins with a key of the list, passing the first row of the entry to look at.
-    /// Returns true at the end, and false if `see` stopped the scan. `see` must spend the work units for the entries.
+    /// Calls `see` for each index entry that begins with one of the keys in `walk`. The last argument of `see` is the row
+    /// at which to start within that entry. Returns true at the end, and false if `see` stopped the scan. `see` must spend
+    /// the work units for the entries.
     pub(in crate::index::ordered) fn scan_listed(
         &self,
         walk: &mut ListWalk,

@@ -92,7 +92,8 @@ fn operands(e: &ast::Expr) -> Vec<&ast::Expr> {
 }
 
 impl Binder<'_> {
-    /// The conditions of a WHERE clause, each followed by its parts.
+    /// Splits a `WHERE` clause at `AND` and `OR` into the conditions that `EXPLAIN WHY` tests. In the result, each compound
+    /// condition is followed by its operands.
     pub(super) fn conditions(
         &mut self,
         subject: &Subject,

@@ -161,7 +161,7 @@ impl<'a> Bits<'a> {
 pub struct BitString(Box<[u8]>);
 
 impl BitString {
-    /// The string whose bit at each position is `bit(position)`. 54000 if it is too long.
+    /// Creates a bit string of `length` bits by calling `bit` for each position. Fails with 54000 if it is too long.
     pub fn new(length: usize, bit: impl Fn(usize) -> bool) -> Result<BitString> {
         if length > BITS_MAX as usize {
             let message = format!("bit string length exceeds the maximum allowed ({BITS_MAX})");

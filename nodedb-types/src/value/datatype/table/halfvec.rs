@@ -74,7 +74,7 @@ pub fn widen(stored: &[u8]) -> impl ExactSizeIterator<Item = f32> {
     })
 }
 
-/// Replaces the contents of `elements` by those of a stored value.
+/// Decodes a stored `halfvec` into `elements` as `f32` values, replacing the previous contents.
 pub fn widen_into(stored: &[u8], elements: &mut Vec<f32>) {
     elements.clear();
     elements.extend(widen(stored));

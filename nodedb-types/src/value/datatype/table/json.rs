@@ -148,7 +148,7 @@ impl<'a> Fragment<'a> {
         }
     }
 
-    /// The members of an object in their order, with duplicate keys. Empty for other values.
+    /// Returns the members of a JSON object in their written order, including duplicate keys. Empty for other values.
     pub fn members(self) -> Vec<(String, Fragment<'a>)> {
         let children = self.children('{');
         let members = children.as_chunks().0.iter();

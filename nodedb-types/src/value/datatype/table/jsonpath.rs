@@ -52,7 +52,7 @@ fn input(text: &str) -> Result<Datum> {
     Ok(Datum::Text(canonical))
 }
 
-/// The canonical text of a value. XX000 for a value of another type.
+/// Returns the canonical text of a `jsonpath` value. Fails with XX000 for a value of another type.
 pub fn text_of(value: &Value) -> Result<&str> {
     match value {
         Value::Logical(path) if path.data_type() == JSONPATH => Ok(stored(path.datum())),
@@ -87,8 +87,8 @@ pub enum Expression {
     Arithmetic(char, Box<[Expression; 2]>),
     /// Yields `true`, `false` or `null`.
     Predicate(Box<Predicate>),
-    /// An expression followed by path steps, which are applied in order to each of its items. The expression is never a
-    /// chain itself.
+    /// An expression followed by path steps. The steps are applied in order to each item that the expression yields. The
+    /// inner expression is never a `Chain` itself.
     Chain(Box<Expression>, Vec<Step>),
 }
 

@@ -105,7 +105,7 @@ const BELOW: u8 = 0;
 const AT: u8 = 1;
 const ABOVE: u8 = 2;
 
-/// One end of a range. Bounds are compared by their positions.
+/// One end of a range. Lower and upper bounds share one sort order, in which an exclusive bound lies just beside its value.
 #[derive(Clone, Debug)]
 pub struct Bound {
     /// The bound's value. NULL if the range is unbounded at this end.
@@ -246,7 +246,7 @@ pub fn merged(mut all: Vec<Range>) -> Vec<Range> {
     all
 }
 
-/// The ranges of a range or multirange value. XX000 for a value of another type.
+/// Returns the ranges in a range or multirange value. Fails with XX000 for a value of another type.
 pub fn ranges(value: &Value) -> Result<Vec<Range>> {
     match value {
         Value::Logical(own) if let Some(kind) = Kind::of_either(own.data_type()) => {
@@ -284,7 +284,7 @@ impl Kind {
             .copied()
     }
 
-    /// A value of the range type; `None` is the empty range.
+    /// Converts a range to a value of this family's range type. `None` gives the empty range.
     pub fn range_of(self, range: Option<Range>) -> Value {
         value(self.range, range.as_slice())
     }

@@ -198,8 +198,8 @@ fn oid_of(of: LogicalType, text: &str) -> Result<i64> {
     found.map(|(oid, _)| oid).ok_or_else(|| undefined(of, text))
 }
 
-/// A text search dictionary, which defines how a lower-case word is normalised. It also stands for the configuration whose
-/// main dictionary it is.
+/// A text search dictionary, which defines how a lower-case word is normalised. The same value also identifies the text
+/// search configuration that mainly uses this dictionary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dictionary {
     Simple,

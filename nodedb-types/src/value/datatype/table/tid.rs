@@ -38,7 +38,7 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
     ..TypeDefinition::new(TID, LOGICAL.oid, "tid")
 };
 
-/// The position of the row with this id. Offsets count from 1.
+/// Converts a row id to a `tid` value: a block number and an offset. Offsets count from 1.
 pub fn of_row_id(id: i64) -> Value {
     LOGICAL.value(Datum::Int8(
         (id / ROWS_PER_BLOCK) << 16 | (id % ROWS_PER_BLOCK + 1),

@@ -41,12 +41,12 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
     ..TypeDefinition::new(TIME, LOGICAL.oid, "time without time zone")
 };
 
-/// The time that is `micros` after a midnight. Whole days are dropped.
+/// Creates a `time` value from microseconds since midnight, wrapping around at 24 hours.
 pub fn after_midnight(micros: i64) -> Value {
     LOGICAL.value(Datum::Int8(micros.rem_euclid(DAY_US)))
 }
 
-/// The time that is `micros` after midnight. 22008 outside of the day.
+/// Creates a `time` value from microseconds since midnight. Fails with 22008 if that is outside the day.
 pub fn from_micros(micros: i64) -> Result<Value> {
     checked(micros).map(|datum| LOGICAL.value(datum))
 }
@@ -61,7 +61,7 @@ fn checked(micros: i64) -> Result<Datum> {
     }
 }
 
-/// The microseconds since midnight of a time. XX000 for any other value.
+/// Returns the microseconds since midnight of a `time` value. Fails with XX000 for a value of another type.
 pub fn micros(time: &Value) -> Result<i64> {
     match time {
         Value::Logical(time) if time.data_type() == TIME => Ok(micros_of(time.datum())),

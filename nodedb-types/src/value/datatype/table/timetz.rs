@@ -73,7 +73,8 @@ pub fn from_parts(micros: i64, offset: i32) -> Value {
     LOGICAL.value(packed(micros, offset))
 }
 
-/// The microseconds since midnight and the seconds east of UTC. XX000 for a value of another type.
+/// Splits a `timetz` value into microseconds since midnight and an offset in seconds east of UTC. Fails with XX000 for a
+/// value of another type.
 pub fn parts(value: &Value) -> Result<(i64, i32)> {
     match value {
         Value::Logical(time) if time.data_type() == TIMETZ => Ok(unpacked(time.datum())),
@@ -90,8 +91,8 @@ pub fn of_moment(micros: i64, zone: &TimeZone) -> Result<Value> {
     Ok(from_parts(zone.local(micros)?.rem_euclid(DAY_US), offset))
 }
 
-/// Reads the text form. A time without a zone is in `zone`, and one without a date is on the day of
-/// `now_us`. Fails with 0A000 if that day matters and is not given.
+/// Parses a `timetz`. `zone` applies if the text has no zone, and the date of `now_us` applies if it has no date. Fails
+/// with 0A000 if the offset depends on the date and no date is available.
 pub fn parse_in(text: &str, zone: &TimeZone, now_us: Option<i64>) -> Result<Value> {
     parse_as(text, zone, DateOrder::default(), now_us)
 }
@@ -121,7 +122,7 @@ fn read(text: &str, zone: &TimeZone, order: DateOrder, now_us: Option<i64>) -> R
     Ok(packed(time.micros, offset))
 }
 
-/// The offset that a zone has at a local time on the day of `now_us`.
+/// Returns the UTC offset of `zone` at the local time of day `micros`, on the date of `now_us`.
 pub fn offset_today(micros: i64, zone: &TimeZone, now_us: i64) -> Result<i32> {
     zone.offset_of_local(zone.local(now_us)?.div_euclid(DAY_US) * DAY_US + micros)
 }

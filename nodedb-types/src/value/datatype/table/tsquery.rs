@@ -47,7 +47,8 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Term {
     pub word: String,
-    /// A bit mask of the weights that match, with bit `w` for weight `w`. 0 matches all weights.
+    /// The weights that a lexeme may have in order to match, as a bit mask: bit `w` stands for weight `w`. A mask of 0
+    /// matches all weights.
     pub weights: u8,
     pub is_prefix: bool,
 }
@@ -61,7 +62,7 @@ impl Term {
         }
     }
 
-    /// The sort key of the lexeme. It ascends in PostgreSQL's order of lexemes, which is by descending signed checksum.
+    /// Returns a sort key that orders the lexemes of a `tsquery` as PostgreSQL does: by descending signed checksum.
     pub fn rank(&self) -> u32 {
         !(legacy_crc32(self.word.as_bytes()) ^ 1 << 31)
     }
@@ -75,7 +76,8 @@ impl Term {
     }
 }
 
-/// The checksum of PostgreSQL's text search: the table of the reflected CRC-32, applied to the high byte.
+/// Computes the legacy CRC-32 that PostgreSQL's text search uses. It uses the lookup table of the reflected CRC-32, but
+/// indexes the table with the high byte.
 pub fn legacy_crc32(bytes: &[u8]) -> u32 {
     let entry = |index: u32| (0..8).fold(index, |c, _| (c >> 1) ^ ((c & 1) * 0xedb8_8320));
     let step = |crc: u32, byte: &u8| entry((crc >> 24) ^ u32::from(*byte)) ^ (crc << 8);
@@ -84,7 +86,7 @@ pub fn legacy_crc32(bytes: &[u8]) -> u32 {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Operator {
-    /// The right operand follows the left one at this distance.
+    /// The phrase operator `<N>`: the right operand must occur this many positions after the left one.
     Phrase(u16),
     Or,
     And,
@@ -114,7 +116,8 @@ impl Operator {
 
 const NOT_PRECEDENCE: u8 = 4;
 
-/// The height of a node. Only the constructors make one, so no tree is deeper than [`TSQUERY_DEPTH_MAX`].
+/// The height of a node in a `tsquery` tree. Only the constructors of [`Node`] can create a height, which keeps every tree
+/// within [`TSQUERY_DEPTH_MAX`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Height(usize);
 

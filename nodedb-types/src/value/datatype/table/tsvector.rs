@@ -44,7 +44,7 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
 /// The letters of the weights 0 to 3.
 pub const WEIGHTS: [char; 4] = ['D', 'C', 'B', 'A'];
 
-/// The weight that a letter in either case stands for.
+/// Converts a weight letter (`A` to `D`, ignoring case) to its number. `None` for other characters.
 pub fn weight_of(letter: char) -> Option<u8> {
     let letter = letter.to_ascii_uppercase();
     WEIGHTS.iter().position(|w| *w == letter).map(|at| at as u8)
@@ -67,7 +67,7 @@ impl Position {
     }
 }
 
-/// A lexeme of a stored value.
+/// One lexeme of a stored `tsvector`.
 #[derive(Clone, Copy)]
 pub struct Lexeme<'a> {
     pub word: &'a str,
