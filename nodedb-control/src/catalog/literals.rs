@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::Registry;
 use nodedb_expr::name::{names_in, relation_name};
+use nodedb_expr::user_type::is_built_in;
 use nodedb_query::ObjectLiteral;
 use nodedb_sql::parse;
 use nodedb_sql::print::Edits;
+use nodedb_types::name::{PUBLIC, SearchPath};
 use nodedb_types::trigger::Triggers;
 use nodedb_types::{Collection, RelationName, Result};
 use sqlparser::ast::Expr;
@@ -16,7 +18,6 @@ use super::object::Kind;
 use super::{Snapshot, serial};
 
 /// A reference from a stored definition to another object, through a literal such as `'t'::regclass`.
-#[derive(PartialEq)]
 pub struct Reference {
     /// The definition that contains the literal. It must be dropped if the named object is dropped.
     pub definition: Address,
@@ -133,11 +134,14 @@ impl Snapshot {
             Registry::Relation => self.address_of_relation(stored_name(&literal.text)?),
             Registry::Type => {
                 let name = stored_name(&literal.text).filter(|name| self.user_type(name).is_some());
-                self.address_of_relation(name.or_else(before_brackets)?)
+                let name = name.or_else(before_brackets)?;
+                let is_shadowed =
+                    name.schema() == PUBLIC && !literal.text.contains('.') && is_built_in(&name);
+                self.address_of_relation(name).filter(|_| !is_shadowed)
             }
             Registry::Schema => {
                 let [name] = names_in(&literal.text, '.')?.try_into().ok()?;
-                self.namespace(&name).map(|_| Address::Schema(name))
+                self.schema(&name).map(|_| Address::Schema(name))
             }
             Registry::Routine | Registry::Signature => {
                 let name = before_brackets()?;
@@ -173,15 +177,33 @@ impl Snapshot {
         Some(Address::part(&table.name, Part::Constraint, &name))
     }
 
-    /// Prepares an expression for storage by resolving literals such as `'t'::regclass` with this snapshot's search path.
-    /// The stored literals then name the same objects under any search path.
+    /// Rewrites the literals of a user's expression, so that they name the same objects in a stored definition.
     pub(super) fn with_stored_literals(&self, expression: Expr) -> Result<Expr> {
+        self.respell(expression, &Arc::new(self.path().clone()), &Arc::default())
+    }
+
+    /// Parses a stored expression, and rewrites its literals so that they name the same objects under this snapshot's
+    /// search path.
+    pub fn parse_stored(&self, text: &str) -> Result<Expr> {
+        self.respell(
+            parse::expression(text)?,
+            &Arc::default(),
+            &Arc::new(self.path().clone()),
+        )
+    }
+
+    fn respell(
+        &self,
+        expression: Expr,
+        from: &Arc<SearchPath>,
+        to: &Arc<SearchPath>,
+    ) -> Result<Expr> {
         let mut edits = Edits::default();
         Edits::default().text_with(&expression, &mut |part| {
             let (location, literal) = ObjectLiteral::of(part)?;
-            let path = Arc::new(self.path().clone());
-            let stored = self.bind_as_node(|context| context.stored_literal(&literal, &path))?;
-            edits.operands.insert(location, stored);
+            let other =
+                self.bind_as_node(|context| context.respelled_literal(&literal, from, to))?;
+            edits.operands.insert(location, other);
             None
         });
         match edits.operands.is_empty() {

@@ -281,7 +281,7 @@ pub(super) async fn delete(
         Address::Sequence(name) => sequence::delete(ddl, name).await?,
         Address::Object(kind, name) => object::delete(ddl, *kind, name).await?,
         Address::Part(table, Part::Trigger, name) => {
-            trigger::delete_dependent(ddl, table, name, stop).await?
+            return trigger::delete_dependent(ddl, table, name, stop).await;
         }
         // Boxed, because these have dependents of their own.
         Address::OfType(of, part, name) => {

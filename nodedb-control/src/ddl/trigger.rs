@@ -15,8 +15,10 @@ use sqlparser::ast::Ident;
 
 use super::change::{DdlContext, Outcome};
 use super::consumer::{self, Start};
-use super::object::{new_id, routine, view};
+use super::object::view::{self, Altering};
+use super::object::{new_id, routine};
 use super::stop::Stop;
+use super::table::alter::revalidate_bodies;
 use crate::catalog::dependency::{Address, Part};
 use crate::catalog::trigger::{names_column, renamed_condition};
 use crate::catalog::type_use;
@@ -67,8 +69,19 @@ impl Subject {
         .await
     }
 
-    /// Stores the definition with changed triggers.
+    /// Stores the definition with changed triggers. Fails with 2BP01 if a routine needs a trigger that is gone then.
     async fn change(
+        &self,
+        ddl: &DdlContext,
+        change: impl FnOnce(&mut Triggers) -> Result<()>,
+    ) -> Result<()> {
+        let broken = routine::broken_over(ddl, &self.table.name);
+        self.store(ddl, change).await?;
+        refuse_broken_bodies(ddl, &self.table.name, &broken)
+    }
+
+    /// Stores the definition with changed triggers.
+    async fn store(
         &self,
         ddl: &DdlContext,
         change: impl FnOnce(&mut Triggers) -> Result<()>,
@@ -78,13 +91,11 @@ impl Subject {
         triggers.sort_by(|a, b| a.name.cmp(&b.name));
         match &self.view {
             Some(old) => {
-                let broken = routine::broken_over(ddl, &old.name);
                 let changed = View {
                     triggers,
                     ..View::clone(old)
                 };
-                view::replace(ddl, changed).await?;
-                refuse_broken_bodies(ddl, &old.name, &broken)
+                view::replace(ddl, changed).await
             }
             None => {
                 ddl.replace(Collection {
@@ -470,21 +481,32 @@ pub(super) async fn lock_dependent(
         .map(drop)
 }
 
-/// Deletes a trigger that depends on a dropped object, unless the trigger is gone already.
+/// Deletes a trigger that depends on a dropped object, unless it is gone already. The routines that write through it go
+/// too, and the returned notices name them.
 pub(super) async fn delete_dependent(
     ddl: &DdlContext,
     table: &RelationName,
     name: &str,
     stop: &mut Stop,
-) -> Result<()> {
+) -> Result<Vec<Failure>> {
     if !ddl.catalog().has_relation(table) {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let subject = Subject::lock(ddl, table, |_, _| Ok(()), stop).await?;
-    match subject.find(name) {
-        Ok(_) => delete(ddl, &subject, name).await,
-        Err(_) => Ok(()),
-    }
+    let Ok(at) = subject.find(name) else {
+        return Ok(Vec::new());
+    };
+    let broken = routine::broken_over(ddl, table);
+    let remove = |all: &mut Triggers| {
+        all.remove(at);
+        Ok(())
+    };
+    subject.store(ddl, remove).await?;
+    let altering = Altering::Drop {
+        what: Address::part(table, Part::Trigger, name),
+        cascade: true,
+    };
+    Box::pin(revalidate_bodies(ddl, table, &broken, &altering, stop)).await
 }
 
 /// Runs `COMMENT ON TRIGGER`.

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_types::failure::Object;
-use nodedb_types::limits::ROW_BYTES_MAX;
+use nodedb_types::limits::{KEY_BYTES_MAX, ROW_BYTES_MAX};
 use nodedb_types::row::{self, RowView};
 use nodedb_types::schema::IndexState;
 use nodedb_types::{
@@ -70,8 +70,14 @@ impl TableIndex {
                 let detail =
                     format!("An indexed value must fit into a row of {ROW_BYTES_MAX} bytes.");
                 // Control rewrites the table for an index that a value fits if other values move.
+                let is_ordered = self.definition.method == "btree";
+                let bytes_max = if is_ordered {
+                    KEY_BYTES_MAX
+                } else {
+                    ROW_BYTES_MAX
+                };
                 let object = Object {
-                    constraint: (bytes < ROW_BYTES_MAX).then(|| name.to_string()),
+                    constraint: (bytes < bytes_max).then(|| name.to_string()),
                     ..Object::default()
                 };
                 Err(Failure::new(SqlState::ProgramLimitExceeded, message)

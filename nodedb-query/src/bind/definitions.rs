@@ -34,14 +34,15 @@ impl BindContext<'_> {
         literal.oid(&self.snapshot(), &Arc::default())
     }
 
-    /// Rewrites a literal such as `'t'::regclass` for a stored definition. The result always names the object that the
-    /// literal finds under the search path `path`. Returns `None` if the literal needs no change or names no object.
-    pub fn stored_literal(
+    /// Rewrites a literal so that it names the same object under the search path `to` as it does under `from`. Returns
+    /// `None` if the literal needs no change or names no object.
+    pub fn respelled_literal(
         &self,
         literal: &ObjectLiteral,
-        path: &Arc<SearchPath>,
+        from: &Arc<SearchPath>,
+        to: &Arc<SearchPath>,
     ) -> Option<ast::Expr> {
-        literal.respelled(&self.snapshot(), path, &Arc::default())
+        literal.respelled(&self.snapshot(), from, to)
     }
 }
 

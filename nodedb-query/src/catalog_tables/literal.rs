@@ -7,13 +7,18 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::lookup::NameLookup;
 use nodedb_expr::catalog::{CatalogType, Registry};
+use nodedb_expr::name::{qualified, relation_name};
 use nodedb_expr::type_name::catalog_type;
 use nodedb_sql::parse;
+use nodedb_types::RelationName;
 use nodedb_types::name::SearchPath;
 use sqlparser::ast::{self, Expr};
 use sqlparser::tokenizer::Location;
 
-use super::{Lookup, Snapshot};
+use super::{Lookup, Snapshot, find_relation};
+
+/// How the names of the object identifier types begin.
+const TYPE_NAMES: [&str; 5] = ["regclass", "regtype", "regproc", "regnamespace", "regrole"];
 
 /// A string literal that is cast to an object identifier type.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,7 +30,12 @@ pub struct ObjectLiteral {
 impl ObjectLiteral {
     /// Finds all object literals, such as `'t'::regclass`, in the SQL text of a stored definition.
     pub fn all_in(definition: &str) -> Vec<ObjectLiteral> {
-        if !definition.contains('\'') || !definition.to_ascii_lowercase().contains("reg") {
+        // Every schema change calls this for every definition, so most are ruled out without their tokens.
+        let may_have_one = definition.contains('\'') && {
+            let lowered = definition.to_ascii_lowercase();
+            TYPE_NAMES.iter().any(|name| lowered.contains(name))
+        };
+        if !may_have_one {
             return Vec::new();
         }
         let literal = |(type_name, text): (String, String)| {
@@ -66,18 +76,19 @@ impl ObjectLiteral {
         from: &Arc<SearchPath>,
         to: &Arc<SearchPath>,
     ) -> Option<Expr> {
-        // A lookup lists the whole catalog, and a dump has a qualified literal for each serial column.
-        let is_qualified = matches!(
-            nodedb_expr::name::relation_name(&self.text),
-            Ok((Some(_), _))
-        );
-        if from == to || self.registry == Registry::Relation && is_qualified {
-            return None;
-        }
-        let oid = self.oid(snapshot, from)?;
-        (self.oid(snapshot, to) != Some(oid)).then(|| {
-            let name = Lookup::new(snapshot.along(to)).name_of(self.registry, oid);
-            Expr::value(ast::Value::SingleQuotedString(name))
-        })
+        let name = if self.registry == Registry::Relation {
+            // A lookup would list the whole catalog, and each serial column has such a literal.
+            let (None, name) = relation_name(&self.text).ok()? else {
+                return None;
+            };
+            let exists = |name: &RelationName| snapshot.catalog.has_relation(name);
+            let [meant, other] = [from, to].map(|path| find_relation(path, None, &name, exists));
+            (exists(&meant) && meant != other).then(|| qualified(&meant))?
+        } else {
+            let oid = self.oid(snapshot, from)?;
+            let name = || Lookup::new(snapshot.along(to)).name_of(self.registry, oid);
+            (self.oid(snapshot, to) != Some(oid)).then(name)?
+        };
+        Some(Expr::value(ast::Value::SingleQuotedString(name)))
     }
 }

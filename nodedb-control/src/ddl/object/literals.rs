@@ -2,6 +2,8 @@
 //!
 //! A `DROP` finds these definitions in the dependency graph. This module checks what any other statement has left.
 
+use std::collections::BTreeSet;
+
 use nodedb_expr::catalog::Registry;
 use nodedb_types::{CollectionId, Failure, Result};
 
@@ -24,9 +26,10 @@ pub(super) async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -
         return Ok(());
     }
     let old = references(before);
+    let old = BTreeSet::from_iter(old.iter().map(|old| (&old.definition, &old.literal.text)));
     for reference in &all {
         let named = now.named_by(&reference.literal);
-        if !old.contains(reference) {
+        if !old.contains(&(&reference.definition, &reference.literal.text)) {
             check_new(reference, named.as_ref())?;
             if let Some(lock) = named.as_ref().and_then(|named| lock_of(&now, named)) {
                 ddl.share(lock, stop).await?;
@@ -73,7 +76,7 @@ fn check_new(reference: &Reference, named: Option<&Address>) -> Result<()> {
 /// The lock that a statement takes before it drops or renames an object.
 fn lock_of(catalog: &Snapshot, object: &Address) -> Option<CollectionId> {
     Some(match object {
-        Address::Schema(name) => locks::schema(catalog.namespace(name)?.id),
+        Address::Schema(name) => locks::schema(catalog.schema(name)?.id),
         Address::Sequence(name) => locks::sequence(catalog.sequence(name)?.definition.id),
         Address::Object(kind, name) => locks::relation(catalog.object(*kind, name)?.header().id),
         Address::Table(name) | Address::Part(name, ..) => {

@@ -8,12 +8,12 @@ use nodedb_expr::array::is_tile_index;
 use nodedb_query::Rename;
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::{ident, written as written_name};
+use nodedb_sql::sql;
 use nodedb_sql::statement::index::{CreateIndex, Element};
 use nodedb_sql::statement::sequence::{self, SequenceOption};
 use nodedb_sql::statement::table::{
     Attributes, ColumnClause, ColumnDefinition, Constraint, ConstraintKind, CreateTable, Exclude,
 };
-use nodedb_sql::{parse, sql};
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::comment::{Comments, Described};
 use nodedb_types::sequence::Sequence;
@@ -132,7 +132,7 @@ impl Copied<'_> {
         let renamed = self
             .ddl
             .bind(|context| nodedb_query::renamed_expression(self.source, text, &rename, context));
-        parse::expression(&renamed?)
+        self.ddl.catalog().parse_stored(&renamed?)
     }
 
     pub fn names(&self, columns: &[usize]) -> Vec<Ident> {
@@ -158,7 +158,7 @@ impl Copied<'_> {
                     Some(ColumnClause::Generated(self.expression(value)?))
                 }
                 (None, _, Some(value)) if !column.is_generated && self.has("defaults") => {
-                    Some(ColumnClause::Default(parse::expression(value)?))
+                    Some(ColumnClause::Default(catalog.parse_stored(value)?))
                 }
                 // The default of an identity column is its sequence, which belongs to the source.
                 _ => None,
