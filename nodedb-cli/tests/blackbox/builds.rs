@@ -15,7 +15,7 @@ const WORDS: u32 = 300;
 const CREATE: &str = "CREATE INDEX v_s ON v USING fulltext (s) WITH (analyzer = 'english')";
 const FIND: &str = "SELECT id FROM v WHERE text_match(v, 'memory w9')";
 /// How long the server may take to do what it is asked to, before the test gives up on it.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(300);
 
 async fn rows(client: &Client, sql: &str) -> Vec<Vec<String>> {
     let messages = client.simple_query(sql).await.expect("an answer");
@@ -27,6 +27,11 @@ async fn rows(client: &Client, sql: &str) -> Vec<Vec<String>> {
         _ => None,
     };
     messages.into_iter().filter_map(row).collect()
+}
+
+/// The number of builds that have begun.
+async fn begun(client: &Client) -> usize {
+    rows(client, "SHOW JOBS").await.len()
 }
 
 /// State and error of the newest build.
@@ -46,10 +51,10 @@ async fn until(client: &Client, number: usize, state: &str) -> String {
                 false => Default::default(),
             };
             // A build that is under way for sure, so that it is the build that is stopped.
-            let begun = jobs
+            let has_rows = jobs
                 .last()
                 .is_some_and(|job| job[4] != "0" || state != "running");
-            if now == state && begun {
+            if now == state && has_rows {
                 return error;
             }
         }
@@ -135,25 +140,28 @@ fn a_build_that_is_stopped_leaves_nothing() {
             .expect("inserts");
         let bytes = index_bytes(&server).await;
 
-        // A deadline of the session.
-        builder.batch_execute("SET statement_timeout = '100ms'").await.expect("is set");
-        let late = builder.batch_execute(CREATE).await.expect_err("is late");
-        assert_eq!(late.code().map(|c| c.code()), Some("57014"), "{late:?}");
+        // A deadline of the session. On a loaded machine a short one passes before the build begins.
+        let mut timeout_ms = 100;
+        while begun(&watcher).await == 0 {
+            let set = format!("SET statement_timeout = {timeout_ms}");
+            builder.batch_execute(&set).await.expect("is set");
+            let late = builder.batch_execute(CREATE).await.expect_err("is late");
+            assert_eq!(late.code().map(|c| c.code()), Some("57014"), "{late:?}");
+            timeout_ms *= 2;
+        }
         builder.batch_execute("RESET statement_timeout").await.expect("is reset");
-        let (state, error) = newest(&watcher).await;
-        assert_eq!(
-            (state.as_str(), error.as_str()),
-            ("failed", "canceling statement due to statement timeout")
-        );
+        let error = until(&watcher, 1, "failed").await;
+        assert_eq!(error, "canceling statement due to statement timeout");
         nothing_is_left(&server, &watcher, bytes).await;
 
         // A cancel request, as Ctrl-C in psql sends one.
         let token = builder.cancel_token();
+        let number = begun(&watcher).await + 1;
         let build = tokio::spawn(async move {
             let built = builder.batch_execute(CREATE).await;
             (builder, built)
         });
-        until(&watcher, 2, "running").await;
+        until(&watcher, number, "running").await;
         token.cancel_query(NoTls).await.expect("is sent");
         let (builder, built) = build.await.expect("ends");
         let cancelled = built.expect_err("is cancelled");
@@ -170,13 +178,14 @@ fn a_build_that_is_stopped_leaves_nothing() {
         // behind a build is late by its own deadline.
         let url = format!("ndb://{}", server.native);
         let native = nodedb_client::Client::connect(&url).await.expect("connects");
+        let number = begun(&watcher).await + 1;
         {
             let build = async {
                 let rows = native.sql(CREATE, &[]).await?;
                 rows.collect().await
             };
             let watch = async {
-                until(&watcher, 4, "running").await;
+                until(&watcher, number, "running").await;
                 let table = "SET statement_timeout = '100ms'; COMMENT ON TABLE v IS 'waits'";
                 let (set, create) = table.split_once("; ").expect("two statements");
                 builder.batch_execute(set).await.expect("is set");
@@ -189,7 +198,7 @@ fn a_build_that_is_stopped_leaves_nothing() {
                 () = watch => {}
             }
         }
-        let error = until(&watcher, 4, "failed").await;
+        let error = until(&watcher, number, "failed").await;
         assert_eq!(error, "canceling statement due to user request");
         nothing_is_left(&server, &watcher, bytes).await;
 
