@@ -1,8 +1,8 @@
 //! The control plane: sessions, the catalog, transactions, and requests to the cores.
 //!
-//! `nodedb-protocol` accepts connections, `nodedb-sql` parses, `nodedb-query` binds, and `nodedb-planner` plans.
-//! Each worker is one thread with its
-//! own rings. Sessions run on anything that implements [`runtime::Runtime`], so the simulation can step them.
+//! `nodedb-protocol` accepts connections, `nodedb-sql` parses, `nodedb-query` binds, and `nodedb-planner` plans. Each worker
+//! is one thread with its own rings. Sessions run on anything that implements [`runtime::Runtime`], so the simulation
+//! can step them.
 //!
 //! A module imports only modules that stand above it in this table. `cargo xtask tidy` checks that.
 //!

@@ -21,7 +21,7 @@ pub struct Environment {
     pub session: Arc<SessionInfo>,
     /// The sessions of the node, for the functions that act on them.
     pub sessions: Arc<dyn Sessions>,
-    /// The interface to sequences, if the statement calls sequence functions; see [`nodedb_query::Bound::calls_sequences`].
+    /// The interface to sequences, if the statement calls sequence functions; see `nodedb_query::Bound::calls_sequences`.
     pub sequences: Option<Arc<dyn Sequences>>,
     /// The rows that the earlier parts of the statement have returned so far, one table per part, in order.
     pub written: Vec<Arc<dyn VirtualTable>>,

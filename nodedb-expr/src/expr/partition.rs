@@ -1,7 +1,7 @@
 //! Partitioned tables: their trees as statements bind them, and how the parts of a table and its partitions correspond.
 //!
 //! A partitioned table is a collection without rows, and each partition is a table of its own. A scan of it has its
-//! [`Partitions`], which [`nodedb_planner::access::partitions`] puts in its place once the parameters are known. Columns correspond by
+//! [`Partitions`], which `nodedb_planner::access::partitions` puts in its place once the parameters are known. Columns correspond by
 //! name. So do checks and triggers; indexes and foreign keys correspond by their definitions.
 
 use std::sync::Arc;

@@ -2,12 +2,12 @@
 //!
 //! Every column of every relation in a statement has its own [`ColumnId`], so a reference needs no
 //! qualifier and stays right wherever an operator moves. The short path is matched on this tree
-//! ([`nodedb_planner::access`]). Everything else goes through the planner ([`nodedb_planner::relational`]), whose passes
-//! rewrite this tree, and becomes physical operators ([`nodedb_executor::run`]).
+//! (`nodedb_planner::access`). Everything else goes through the planner (`nodedb_planner::relational`), whose passes
+//! rewrite this tree, and becomes physical operators (`nodedb_executor::run`).
 //!
 //! [`Rel::Mark`], [`Rel::Shared`] and the join kinds from [`JoinKind::Semi`] on are made by the
 //! planner only. With `Shared` the tree is a graph: the parts that several operators read lie beside
-//! it ([`nodedb_planner::relational::Graph`]).
+//! it (`nodedb_planner::relational::Graph`).
 
 pub mod hints;
 mod query;

@@ -1,9 +1,9 @@
 //! Plans as control runs them.
 //!
-//! [`nodedb_query::bind`] makes a [`nodedb_query::Bound`] from a statement; [`nodedb_query::Bound::instantiate`] fills in
+//! `nodedb_query::bind` makes a `nodedb_query::Bound` from a statement; `nodedb_query::Bound::instantiate` fills in
 //! parameters and folds `now()` and the like, and gives one of these. Get, Set and Write name what
-//! the cores are asked; a relational plan is run by [`nodedb_executor::Executor`], which asks the cores through
-//! [`nodedb_executor::Scans`].
+//! the cores are asked; a relational plan is run by `nodedb_executor::Executor`, which asks the cores through
+//! `nodedb_executor::Scans`.
 
 mod check;
 mod lock;

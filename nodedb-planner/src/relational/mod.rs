@@ -48,7 +48,7 @@ pub use unnest::row_number;
 const OPERATORS_MAX: usize = 50_000;
 
 /// Builds the relational plan of a query whose parameters are filled in. If `foreign_keys_hold`, the plan may rely on
-/// foreign keys; see [`nodedb_executor::RunContext`].
+/// foreign keys; see `nodedb_executor::RunContext`.
 pub fn plan(mut rel: Rel, sizes: Sizes, foreign_keys_hold: bool) -> Result<Graph> {
     // Whose column it is follows from its id from here on.
     let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {
