@@ -2,10 +2,12 @@
 
 A case combines a kind of definition, a literal such as `'t'::regclass`, a place of the named object, and a schema change
 of that object. The server may refuse the definition or the change. After an accepted change the definition must be gone,
-or must still mean the same object. At the end the database is dumped and loaded, and the copy is asked too.
+or must still mean the same object under any search path.
+At the end the database is dumped and loaded, and the copy is asked too.
 """
 
 import argparse
+import functools
 import itertools
 import os
 import random
@@ -125,6 +127,9 @@ class Case:
                 name = {"rename": f"{name}_new", "move": f"elsewhere.{self.name}"}.get(self.change, name)
             else:
                 assert self.change != "cascade", "CASCADE was refused"
+            if self.schema == "public" and self.kind not in GLOBAL:
+                # An object that only the search path of a later reader finds first.
+                author.execute(create.format(o=f"own.{self.name}", name=self.name))
         self.literal = f"'{name}{suffix}'::{registry}"
 
     def ask(self, connection):
@@ -154,8 +159,10 @@ def check(ndb, server, cases, folder):
                 problems[case.title] = f"{step}: {str(error).splitlines()[0]}"
 
     def ask_all(database):
-        with psycopg.connect(url(database), autocommit=True, prepare_threshold=None) as connection:
-            each(f"in {database}", lambda case: case.ask(connection))
+        for path in ("public", "own,public"):
+            options = f"-c search_path={path}"
+            with psycopg.connect(url(database), autocommit=True, prepare_threshold=None, options=options) as connection:
+                each(f"in {database} along {path}", functools.partial(Case.ask, connection=connection))
 
     with psycopg.connect(url("nodedb"), autocommit=True) as admin:
         for sql in ("CREATE ROLE clerk", "CREATE DATABASE first", "CREATE DATABASE loaded"):

@@ -10,6 +10,7 @@ use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::registry::{LOOKUP, NAME};
 use nodedb_expr::function::{Argument, overloads};
 use nodedb_expr::rel::{Query, Rel};
+use nodedb_types::name::OWN_TEMPORARY;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
@@ -47,11 +48,19 @@ impl Binder<'_> {
     pub(super) fn registered_cast(&mut self, e: &ast::Expr, name: &str) -> Result<Expr> {
         let bound = self.expr(e)?;
         if let Some(registry) = Registry::named(name) {
+            // The literal of a check must not depend on the writer's search path (S3). Only `pg_temp` needs the session.
+            let is_stored = self.routines.is_in_row_expression()
+                && matches!(&bound, Expr::Unknown(Unknown::Text(text, _)) if !text.contains(OWN_TEMPORARY));
+            let session_path = is_stored.then(|| std::mem::take(&mut self.path));
             match registry {
                 Registry::Relation => self.note_relation_literal(e),
                 _ => self.note_object_literal(registry, e),
             }
-            return self.registered(bound, registry, true);
+            let cast = self.registered(bound, registry, true);
+            if let Some(path) = session_path {
+                self.path = path;
+            }
+            return cast;
         }
         match (name, self.shown_as(&bound)) {
             ("oid", Some(CatalogType::Oid)) | ("char", Some(CatalogType::Char)) => Ok(bound),

@@ -32,6 +32,11 @@ pub enum CallSite<'a> {
 }
 
 impl RoutineState {
+    /// Whether the binder is in a per-row expression of a table's definition, and not in a body that is inlined into one.
+    pub(in crate::bind) fn is_in_row_expression(&self) -> bool {
+        self.is_of_row && self.inlining.is_empty()
+    }
+
     /// Returns the routines that the definition being resolved calls directly.
     pub(super) fn named(&self) -> impl Iterator<Item = CollectionId> {
         let named = self.called.iter().filter(|(_, is_named)| *is_named);
