@@ -92,7 +92,7 @@ impl Verifier {
     }
 
     /// Creates a dummy verifier that matches no password. The same `seed` always gives the same verifier, so a client
-    /// cannot tell it from a real user's.
+    /// cannot use it to find out whether a user exists.
     pub fn of_nobody(seed: &[u8]) -> Verifier {
         let of = |what: &[u8]| authenticated(seed, what);
         Verifier {

@@ -171,6 +171,7 @@ fn session_of_node(catalog: &Snapshot) -> SessionInfo {
     }
 }
 
+/// A context with the node's own authority. It only resolves names and binds; nothing that is bound in it runs (S2).
 fn context_of_node<'a>(catalog: &Snapshot, session: &'a SessionInfo) -> BindContext<'a> {
     BindContext {
         catalog: Arc::new(SessionCatalog {
