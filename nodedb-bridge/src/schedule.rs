@@ -22,6 +22,9 @@
 //! exactly enough. Otherwise the system sometimes wakes two of them on the same idle processor, and
 //! they answer one after the other.
 //!
+//! Debug builds leave the nice values as they are. They run the tests, and on a machine with other busy
+//! processes a thread at nice 10 gets so little time that a test run takes hours.
+//!
 //! All of this is a hint. If the system refuses it, threads run as before and nothing is reported.
 
 use nodedb_types::yield_point;
@@ -68,6 +71,7 @@ pub fn bulk_priority() {
 }
 
 fn lower(nice: i32, slice_ns: u64) {
+    let nice = if cfg!(debug_assertions) { 0 } else { nice };
     change(|attributes| {
         attributes.sched_policy = libc::SCHED_BATCH as u32;
         attributes.sched_nice = (attributes.sched_nice + nice).min(NICE_MAX);
