@@ -3,8 +3,8 @@
 
     python3 benches/spatial_join.py --ndb target/release/ndb --points points.tsv --countries countries-50m.json [--rounds 5]
 
-points.tsv has an id, a longitude and a latitude in each line: the 235,000 places of GeoNames, as `make_points.py` of the
-test data writes them. The countries are a TopoJSON file of npm's `world-atlas` (Natural Earth). PostGIS gets GiST indexes
+points.tsv has an id, a longitude and a latitude in each line: the 235,000 places of GeoNames, as `make_points.py`
+writes them. The countries are a TopoJSON file of npm's `world-atlas` (Natural Earth). PostGIS gets GiST indexes
 on both tables and fresh statistics, and runs without parallel workers and JIT, which only add CPU time. NodeDB needs no
 index. CPU is that of all threads and processes of a server. The counts per country are compared.
 

@@ -453,11 +453,8 @@ def stream(proof, case, hidden):
 
 
 def main():
-    root = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-    data = os.environ.get("NODEDB_TEST_DATA", os.path.join(os.path.dirname(root), "shared"))
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--ndb", required=True)
-    parser.add_argument("--pgdiff", default=os.path.join(data, "tools/pgdiff.py"))
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--queries", type=int, default=2000, help="over all cases")
     parser.add_argument("--case", help="only this one of " + ", ".join(c.name for c in CASES))
@@ -466,7 +463,7 @@ def main():
     parser.add_argument("--cores", type=int, default=1)
     parser.add_argument("--show", type=int, default=20, help="differences that are printed")
     options = parser.parse_args()
-    started, gen = time.monotonic(), load_pgdiff(options.pgdiff)
+    started, gen = time.monotonic(), load_pgdiff(os.path.join(os.path.dirname(__file__), "pgdiff.py"))
     with contextlib.ExitStack() as stack:
         sites = {s: Site(options.ndb, stack.enter_context(serving(options.ndb, options.cores))) for s in ("guarded", "alone", "bare")}
         proof = Proof(gen, sites, options)
