@@ -6,17 +6,12 @@ partly deleted, changed by an open transaction (these rows are judged one by one
 with another number of cores. The model scans all documents and shares no code with the server.
 
     python3 oracles/ranked_text.py --ndb target/debug/ndb [--rows 3000] [--queries 40] [--analyzers all]
-
-With `--previous` and `--documents` it compares two builds on real documents instead (JSON lines with id, title and body).
-The older one loads them and answers. The newer one opens the same directory and must give the same rows and scores.
 """
 import argparse
 import functools
 import itertools
-import json
 import math
 import random
-import re
 import sys
 import tempfile
 import unicodedata
@@ -347,34 +342,6 @@ def against_the_model(arguments, directory):
         server.kill()
 
 
-def against_a_previous_build(arguments, directory):
-    draw = random.Random(arguments.seed)
-    with open(arguments.documents) as lines:
-        rows = [json.loads(line) for line in itertools.islice(lines, arguments.rows)]
-    asked = []
-    for _ in range(arguments.queries):
-        words = draw.choices(re.findall("[a-z]+", "a " + draw.choice(rows)["body"].lower()), k=draw.randint(1, 5))
-        query = draw.choice([" OR ".join(words), " ".join(words), " OR ".join(words) + "*", f'"{words[0]} {words[-1]}" OR {words[0]}'])
-        for where in ("text_match(docs, %(q)s)", "text_match(docs, %(q)s) AND id < 300", "true"):
-            asked.append((f"SELECT id, bm25_score(docs, %(q)s) FROM docs WHERE {where} ORDER BY 2 DESC LIMIT 10", query))
-    answers = []
-    for ndb, cores in ((arguments.previous, 1), (arguments.ndb, 2)):
-        server = Server(ndb, directory, cores)
-        try:
-            db = connect(server)
-            if not answers:
-                db.execute("CREATE TABLE docs (id INT PRIMARY KEY, title TEXT, body TEXT); CREATE INDEX ON docs USING fulltext (title, body)")
-                with db.cursor().copy("COPY docs FROM STDIN") as copy:
-                    for row in rows:
-                        copy.write_row((row["id"], row["title"], row["body"]))
-            db.execute("CHECKPOINT")
-            answers.append([db.execute(sql, {"q": query}).fetchall() for sql, query in asked])
-        finally:
-            server.stop()
-    for (sql, query), before, after in zip(asked, *answers):
-        yield before != after and f"{query!r}\n  {sql}\n  before {before}\n  after  {after}"
-
-
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--ndb", required=True)
@@ -382,13 +349,10 @@ def main():
     parser.add_argument("--rows", type=int, default=3000, help="of each table")
     parser.add_argument("--queries", type=int, default=20, help="for each table in each state")
     parser.add_argument("--analyzers", choices=["short", "all", "english"], default="short")
-    parser.add_argument("--previous", help="an older ndb")
-    parser.add_argument("--documents")
     arguments = parser.parse_args()
     passed = failed = 0
     with tempfile.TemporaryDirectory() as directory:
-        compare = against_a_previous_build if arguments.previous else against_the_model
-        for difference in compare(arguments, f"{directory}/data"):
+        for difference in against_the_model(arguments, f"{directory}/data"):
             passed, failed = passed + (not difference), failed + bool(difference)
             if difference and failed <= 10:
                 print(difference, flush=True)

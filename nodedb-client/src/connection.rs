@@ -64,8 +64,6 @@ impl Shared {
 pub(crate) struct Connection {
     shared: Arc<Shared>,
     outbox: mpsc::Sender<Vec<u8>>,
-    /// Of the protocol, as the server has chosen it.
-    version: u16,
 }
 
 fn broken(what: impl std::fmt::Display) -> Failure {
@@ -148,23 +146,11 @@ impl Connection {
         write.flush().await.map_err(broken)?;
         let greeting = read_frame(&mut read).await;
         let (header, payload) = greeting.map_err(|why| target.not_greeted(why))?;
-        let version = match header.kind {
-            Kind::Hello => {
-                let chosen = Hello::decode(&payload)?;
-                if !(wire::LOGIN_VERSION..=wire::VERSION).contains(&chosen.version) {
-                    return Err(Failure::new(
-                        SqlState::ProtocolViolation,
-                        format!(
-                            "the server speaks version {} of the protocol",
-                            chosen.version
-                        ),
-                    ));
-                }
-                chosen.version
-            }
+        match header.kind {
+            Kind::Hello => wire::check_versions(wire::VERSION, Hello::decode_version(&payload)?)?,
             Kind::Failed => return Err(wire::Reader::new(&payload).failure()?),
             _ => return Err(target.not_native()),
-        };
+        }
         log_in(target, &mut read, &mut write, &proof).await?;
         let shared = Arc::new(Shared {
             waiting: Mutex::new(HashMap::new()),
@@ -177,11 +163,7 @@ impl Connection {
         let writing = tokio::spawn(write_frames(write, frames));
         let reading = tokio::spawn(read_answers(read, shared.clone()));
         *lock(&shared.tasks) = vec![writing.abort_handle(), reading.abort_handle()];
-        Ok(Connection {
-            shared,
-            outbox,
-            version,
-        })
+        Ok(Connection { shared, outbox })
     }
 
     /// Whether the connection has ended, and a request has already failed because of that.
@@ -202,21 +184,6 @@ impl Connection {
     }
 
     pub(crate) async fn send(&self, request: &Request) -> Result<Rows> {
-        // An older server would end the connection.
-        let needed = match request {
-            Request::Query(query) if query.is_search() => wire::SEARCH_VERSION,
-            Request::Fetch(_) => wire::FETCH_VERSION,
-            Request::Copy { .. } => wire::COPY_VERSION,
-            Request::TypedSql { .. } | Request::ExpectSchema { .. } | Request::DescribeSchema => {
-                wire::SCHEMA_VERSION
-            }
-            _ => 0,
-        };
-        if self.version < needed {
-            let version = self.version;
-            let what = format!("this request in version {version} of the native protocol");
-            return Err(Failure::unsupported(what).with_hint("Upgrade the server."));
-        }
         self.send_written(|w| request.write(w)).await
     }
 

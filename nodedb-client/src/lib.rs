@@ -217,7 +217,7 @@ impl Client {
         self.transaction_state().await.map(|_| ())
     }
 
-    /// Asks the server for the state of this session. A server before version 6 of the protocol always reports `Idle`.
+    /// Asks the server for the state of this session.
     pub async fn transaction_state(&self) -> Result<TransactionState> {
         let answer = self.channel.current().await?.send(&Request::Ping).await?;
         Ok(match answer.finish().await?.command.as_str() {

@@ -20,7 +20,7 @@ use crate::types::{NodeId, Position, Types, Vote, decode, encode, invalid};
 
 const MAGIC: [u8; 4] = *b"NDBC";
 /// Nodes with the same version understand each other's messages and WAL records.
-const VERSION: u16 = 2;
+const VERSION: u16 = 3;
 /// The Raft group. All shards belong to one.
 const GROUP: u16 = 0;
 

@@ -7,8 +7,8 @@
 //! 1. An entry is made when its file is durable, and before a commit depends on that file.
 //! 2. It is removed durably before its file is.
 //!
-//! So after any crash every entry has its file. A file may lack its entry: after a full disk, or in
-//! a data directory of an older format. A start adds these.
+//! So after any crash every entry has its file. A file may lack its entry: after a full disk, or a
+//! crash between the two. A start adds these.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -170,14 +170,15 @@ pub fn restore(backup: &Path, data_dir: &Path, to: Moment) -> Result<CommitTs> {
     refuse_url(data_dir)?;
     let database = crate::data_dir::random_word()?;
     with_io(IoChoice::Threads, async |io| {
-        let backup = restore::Backup::open(io, backup).await?;
+        let folder = backup;
+        let backup = restore::Backup::open(io, folder).await?;
+        let stored = manifest_of(&backup, folder).await?;
         let until = to.commit(backup.range()?.1);
         backup.base_for(until)?;
-        let text = String::from_utf8_lossy(&backup.manifest().await?).into_owned();
         let manifest = Manifest {
             database: format!("{database:016x}"),
             restored: true,
-            ..data_dir::read_manifest(&data_dir.join("manifest"), &text)?
+            ..stored
         };
         let _lock = data_dir::open_empty(data_dir)?;
         let restored = backup
@@ -201,12 +202,22 @@ pub fn restore(backup: &Path, data_dir: &Path, to: Moment) -> Result<CommitTs> {
     })
 }
 
+/// Reads the manifest in the backup in `folder`. Fails with 55N01 if the backup is of a data directory of another format.
+async fn manifest_of(backup: &restore::Backup<'_>, folder: &Path) -> Result<Manifest> {
+    let bytes = backup.manifest().await?;
+    data_dir::read_manifest(folder, &String::from_utf8_lossy(&bytes))
+}
+
 /// Verifies a backup or a stopped data directory by reading every byte.
 pub fn check(dir: &Path) -> Result<Findings> {
     refuse_url(dir)?;
     if !dir.join("manifest").exists() {
         return with_io(IoChoice::Threads, async |io| {
-            check::check_backup(io, dir).await
+            let findings = check::check_backup(io, dir).await?;
+            if findings.problems.is_empty() {
+                manifest_of(&restore::Backup::open(io, dir).await?, dir).await?;
+            }
+            Ok(findings)
         });
     }
     let (manifest, _lock) = match data_dir::open_stopped(dir) {
@@ -244,6 +255,33 @@ mod tests {
         assert_eq!(commit("1970-01-01 00:00:01.500007Z").unix_us(), 1_500_007);
         assert_eq!(Moment::Newest.commit(newest), newest);
         assert!(Moment::parse("yesterday evening").is_err());
+    }
+
+    #[test]
+    fn a_backup_of_an_older_format_is_refused() {
+        let root = std::env::temp_dir().join(format!("ndb-older-{}", std::process::id()));
+        let (backup, data) = (root.join("backup"), root.join("data"));
+        fs::create_dir_all(&backup).unwrap();
+        let sum = |text: &str| format!("{:08x}", crc32c::crc32c(text.as_bytes()));
+        let older = data_dir::FORMAT - 1;
+        let manifest = format!("format = {older}\n");
+        let list = format!(
+            "nodedb backup 1\ndatabase 00000000000000aa\nfile {} {} data-manifest\n",
+            manifest.len(),
+            sum(&manifest)
+        );
+        let list = format!("{list}crc32c {}\n", sum(&list));
+        fs::write(backup.join("data-manifest"), manifest).unwrap();
+        fs::write(backup.join("backup.list"), list).unwrap();
+        let restored = restore(&backup, &data, Moment::Newest).map(drop);
+        for refused in [restored, check(&backup).map(drop)] {
+            let failure = refused.unwrap_err();
+            assert_eq!(failure.code(), SqlState::FormatVersion);
+            assert!(failure.message().contains(&format!("version {older};")));
+            assert!(failure.hint().is_some_and(|hint| hint.starts_with("Dump")));
+        }
+        assert!(!data.exists());
+        fs::remove_dir_all(&root).unwrap();
     }
 
     #[test]

@@ -2,8 +2,7 @@
 //!
 //! The directory has mode 0700. The process that opens it holds `lock` (flock) and writes its id there. `manifest` holds
 //! the format version, the number of shards, the division of row ids among them, the database id, the seed of the key
-//! hash, and a checksum. It is written to a temporary file, synced and renamed: once at creation, and again only when
-//! the directory is [converted](convert).
+//! hash, and a checksum. It is written once, at creation: to a temporary file, which is synced and renamed.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Seek, Write};
@@ -15,17 +14,13 @@ use std::rc::Rc;
 use nodedb_data::core::run::{self, IoChoice};
 use nodedb_data::io::{IoHandle, drive};
 use nodedb_data::store::ids::IdSpace;
+use nodedb_types::failure::OTHER_FORMAT_HINT;
 use nodedb_types::{Failure, Result, SqlState, limits};
 use serde::{Deserialize, Serialize};
 
-/// The version of the data directory format that this build reads and writes.
-///
-/// Format 3 added the manifest checksum and packed writes in the store. Format 4 added a column encoding for short strings.
-/// Format 5 added the inventory of required files, the setting aside of tables that cannot be loaded, and the flag for a
-/// restored copy.
-pub const FORMAT: u32 = 5;
-/// The oldest format that this build converts: every collection has row ids of its own.
-const OLDEST: u32 = 2;
+/// The version of the data directory format that this build reads and writes. It also covers the rows of the catalog. A
+/// directory or a backup of any other version is refused.
+pub const FORMAT: u32 = 6;
 
 /// The contents of a data directory's `manifest` file: the parameters that the directory was created with.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -319,9 +314,8 @@ fn sum_line(lines: &str) -> String {
     format!("crc32c = \"{:08x}\"\n", crc32c::crc32c(lines.as_bytes()))
 }
 
-/// Parses a manifest in the current format, or in an older one that can be converted. The oldest such format has no
-/// checksum. Fails with 55N01 for any other format, and with XX001 if the manifest is damaged. `path` is used only in error
-/// messages.
+/// Parses a manifest. Fails with 55N01 if it has another format version, and with XX001 if it is damaged. `path` is used
+/// only in error messages.
 pub(crate) fn read_manifest(path: &Path, text: &str) -> Result<Manifest> {
     let corrupt = |why: String| {
         Failure::new(
@@ -336,25 +330,17 @@ pub(crate) fn read_manifest(path: &Path, text: &str) -> Result<Manifest> {
     let table: toml::Table = lines
         .parse()
         .map_err(|e: toml::de::Error| corrupt(e.message().to_owned()))?;
-    // The format is looked at first: what else a newer one holds is its own business.
+    // The format is looked at first: what else another one holds is its own business.
     match table.get("format").and_then(toml::Value::as_integer) {
-        Some(format)
-            if (OLDEST + 1..=FORMAT).any(|own| i64::from(own) == format) && sum.is_empty() =>
-        {
-            return Err(corrupt("its checksum is missing".to_owned()));
+        Some(format) if format != i64::from(FORMAT) => {
+            let message = format!(
+                "{} has format version {format}; this program reads version {FORMAT}",
+                path.display()
+            );
+            return Err(Failure::new(SqlState::FormatVersion, message).with_hint(OTHER_FORMAT_HINT));
         }
-        Some(format) if (OLDEST.into()..=FORMAT.into()).contains(&format) => {}
-        Some(format) => {
-            return Err(Failure::new(
-                SqlState::FormatVersion,
-                format!(
-                    "{} has format version {format}; this program reads version {FORMAT} and converts \
-                     those from {OLDEST} on",
-                    path.display()
-                ),
-            )
-            .with_hint("Open the data directory with the release that wrote it."));
-        }
+        Some(_) if sum.is_empty() => return Err(corrupt("its checksum is missing".to_owned())),
+        Some(_) => {}
         None => return Err(corrupt("no format is given".to_owned())),
     }
     let manifest: Manifest = table
@@ -370,13 +356,9 @@ pub(crate) fn read_manifest(path: &Path, text: &str) -> Result<Manifest> {
     Ok(manifest)
 }
 
-/// Writes a manifest in the current format, and returns its text.
+/// Writes a manifest, and returns its text.
 pub(crate) fn write_manifest(dir: &Path, manifest: &Manifest) -> Result<String> {
-    let manifest = Manifest {
-        format: FORMAT,
-        ..manifest.clone()
-    };
-    let mut text = toml::to_string(&manifest).map_err(|e| Failure::internal(e.to_string()))?;
+    let mut text = toml::to_string(manifest).map_err(|e| Failure::internal(e.to_string()))?;
     text.push_str(&sum_line(&text));
     let (aside, path) = (dir.join("manifest.new"), dir.join("manifest"));
     let write = || -> std::io::Result<()> {
@@ -400,7 +382,6 @@ pub(crate) fn sync_parent(path: &Path) -> Result<()> {
         .map_err(|e| io("cannot sync", parent, &e))
 }
 
-pub(crate) mod convert;
 mod ffi;
 
 /// Runs asynchronous file I/O to completion on the calling thread.
@@ -496,6 +477,15 @@ mod tests {
         assert_eq!(failure.code(), SqlState::FormatVersion);
         assert!(failure.message().contains("format version 9"));
         let (lines, _) = made.split_once("crc32c").unwrap();
+        for format in 1..FORMAT {
+            let older = lines.replace(&format!("format = {FORMAT}"), &format!("format = {format}"));
+            let older = older.clone() + &sum_line(&older);
+            fs::write(path.join("manifest"), &older).unwrap();
+            let failure = DataDir::open(&path, None, 1, [1, 2]).unwrap_err();
+            assert_eq!(failure.code(), SqlState::FormatVersion);
+            assert_eq!(failure.hint(), Some(OTHER_FORMAT_HINT));
+            assert_eq!(fs::read_to_string(path.join("manifest")).unwrap(), older);
+        }
         let odd = lines.replace("extents = 65536", "extents = 3");
         assert_ne!(odd, lines);
         fs::write(path.join("manifest"), odd.clone() + &sum_line(&odd)).unwrap();

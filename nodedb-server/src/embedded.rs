@@ -12,7 +12,6 @@ use nodedb_types::{Failure, Result};
 use tokio::io::DuplexStream;
 
 use crate::config::Config;
-use crate::data_dir::convert::convert;
 use crate::data_dir::{DataDir, random_word};
 use crate::planes::{Planes, Setup};
 use crate::sockets::cannot;
@@ -57,8 +56,7 @@ impl EmbeddedNode {
             is_replica: false,
         };
         let (random, processors) = ([random_word()?, random_word()?], crate::processors::count());
-        let mut data_dir = DataDir::open(&config.data_dir, config.shards, processors, random)?;
-        convert(&mut data_dir)?;
+        let data_dir = DataDir::open(&config.data_dir, config.shards, processors, random)?;
         let lock = data_dir.duplicate_lock()?;
         let mut planes = Planes::open(&setup, data_dir)?;
         let activated = planes.activate(config);

@@ -14,7 +14,6 @@ use nodedb_types::{Failure, Result};
 use crate::certificate::Certificate;
 use crate::cluster::{self, Member};
 use crate::config::Config;
-use crate::data_dir::convert::convert;
 use crate::data_dir::{self, DataDir, random_word};
 use crate::planes::{self, Planes, Setup};
 use crate::sockets::{Addresses, Sockets};
@@ -66,8 +65,7 @@ impl Node {
         cluster::refuse_lost_identity(&config.data_dir)?;
         let random = [random_word()?, random_word()?];
         let processors = crate::processors::count();
-        let mut data_dir = DataDir::open(&config.data_dir, config.shards, processors, random)?;
-        convert(&mut data_dir)?;
+        let data_dir = DataDir::open(&config.data_dir, config.shards, processors, random)?;
         let sockets = Sockets::bind(config)?;
         let certificate = Certificate::open(config, &data_dir.path)?;
         setup.tls = certificate.as_ref().map(|known| known.tls.clone());

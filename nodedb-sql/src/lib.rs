@@ -26,7 +26,6 @@ pub mod statement;
 pub mod stored;
 mod tokens;
 mod unsupported;
-pub mod upgrade;
 
 pub use statement::{build, parse};
 

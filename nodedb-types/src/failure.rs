@@ -6,6 +6,10 @@ use crate::limits::CONTEXT_BYTES_MAX;
 use crate::name::RelationName;
 use crate::sqlstate::SqlState;
 
+/// The hint of every 55N01 error, which refuses a data directory or a backup of another format version.
+pub const OTHER_FORMAT_HINT: &str =
+    "Dump the database with the release that wrote it, and load the dump with this one.";
+
 /// The result of an operation whose error can be reported to a client.
 pub type Result<T, E = Failure> = std::result::Result<T, E>;
 

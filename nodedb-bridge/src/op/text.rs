@@ -13,7 +13,6 @@ pub mod fuzzy;
 pub mod highlight;
 mod parse;
 pub mod slop;
-mod stem;
 pub mod words;
 
 use std::fmt;

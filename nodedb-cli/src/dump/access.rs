@@ -37,7 +37,7 @@ const ROUTINES: &str = "SELECT p.oid, CASE p.prokind WHEN 'p' THEN 'PROCEDURE ' 
      FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
      LEFT JOIN pg_description d ON d.objoid = p.oid AND d.classoid = 1255 \
      WHERE n.nspname <> 'pg_catalog' ORDER BY 2";
-/// Earlier releases kept those of a dropped schema. Without their schema they would apply to all.
+/// Default privileges, except those for temporary schemas.
 const DEFAULTS: &str = "SELECT pg_get_userbyid(d.defaclrole), quote_ident(n.nspname), d.defaclobjtype, \
      array_to_string(d.defaclacl, E'\\n') \
      FROM pg_default_acl d LEFT JOIN pg_namespace n ON n.oid = d.defaclnamespace \

@@ -27,7 +27,6 @@ mod damage;
 mod disk;
 mod dump;
 mod files;
-mod formats;
 mod guides;
 mod hostile;
 mod http;

@@ -1,4 +1,4 @@
-//! The SDK's searches, topics and live queries, and a client of an older version of the native protocol.
+//! The SDK's searches, topics and live queries, and a client of another version of the native protocol.
 
 use std::io::{Read, Write};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use nodedb_client::{
     Argument, Change, Client, FacetValue, Fetch, Query, Ranking, Row, SqlState, Tree, Value, eq,
     text_match, text_match_in,
 };
-use nodedb_types::wire::{self, Done, HEADER_BYTES, Header, Hello, Kind, Writer};
+use nodedb_types::wire::{self, HEADER_BYTES, Header, Hello, Kind, Reader};
 
 use crate::server::{Folder, Server, Start};
 
@@ -178,50 +178,35 @@ async fn the_recall_of_a_request_overrides_that_of_the_session() {
 }
 
 #[tokio::test]
-async fn a_client_of_version_3_is_served() {
-    let folder = Folder::new("sdk-old");
-    let (server, _client) = start(&folder, DOCS).await;
-    let hello = Hello {
-        database: None,
-        version: 3,
-        agent: String::new(),
-    };
-    let login = wire::Login {
-        user: "nodedb".to_owned(),
-        pass: String::new(),
-        proof: String::new(),
-    };
-    // A set query of three rows by key, field by field.
-    let mut query = Writer::new();
-    query.u8(4);
-    query.text("docs");
-    [0, 1, 0, 1].into_iter().for_each(|byte| query.u8(byte));
-    query.u64(3);
-    query.u64(0);
-    query.u32(0);
-    query.u16(0);
-    let mut socket = std::net::TcpStream::connect(server.native).unwrap();
-    socket.set_read_timeout(Some(WAIT)).unwrap();
-    let mut ask = |kind, payload: &[u8], last| {
-        let frame = wire::frame(1, kind, payload).unwrap();
+async fn a_client_of_another_protocol_version_is_refused() {
+    let folder = Folder::new("sdk-version");
+    let (server, _client) = start(&folder, &[]).await;
+    // A later version may add fields to its greeting.
+    for (version, more) in [(wire::VERSION - 1, 0), (wire::VERSION + 1, 3)] {
+        let hello = Hello {
+            database: None,
+            version,
+            agent: String::new(),
+        };
+        let payload = [hello.encode(), vec![0xff; more]].concat();
+        let mut socket = std::net::TcpStream::connect(server.native).unwrap();
+        socket.set_read_timeout(Some(WAIT)).unwrap();
+        let frame = wire::frame(0, Kind::Hello, &payload).unwrap();
         socket.write_all(&frame).unwrap();
-        loop {
-            let mut head = [0; HEADER_BYTES];
-            socket.read_exact(&mut head).unwrap();
-            let header = Header::decode(&head).unwrap();
-            let mut payload = vec![0; header.length];
-            socket.read_exact(&mut payload).unwrap();
-            if header.kind != Kind::Rows {
-                assert_eq!(header.kind, last);
-                return payload;
-            }
-        }
-    };
-    let chosen = ask(Kind::Hello, &hello.encode(), Kind::Hello);
-    assert_eq!(Hello::decode(&chosen).unwrap().version, 3);
-    ask(Kind::Login, &login.encode(), Kind::Login);
-    let done = ask(Kind::Request, &query.finish(), Kind::Done);
-    assert_eq!(Done::decode(&done).unwrap().rows, 3);
+        let mut head = [0; HEADER_BYTES];
+        socket.read_exact(&mut head).unwrap();
+        let header = Header::decode(&head).unwrap();
+        assert_eq!(header.kind, Kind::Failed);
+        let mut payload = vec![0; header.length];
+        socket.read_exact(&mut payload).unwrap();
+        let failure = Reader::new(&payload).failure().unwrap();
+        assert_eq!(failure.code(), SqlState::ProtocolViolation);
+        let expected = format!(
+            "the client speaks version {version} of the native protocol, but the server speaks version {}",
+            wire::VERSION
+        );
+        assert_eq!(failure.message(), expected);
+    }
 }
 
 #[tokio::test]

@@ -4,6 +4,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use nodedb_types::failure::OTHER_FORMAT_HINT;
+
 use crate::server::{Folder, Server, Start};
 
 const START: Start = Start {
@@ -51,7 +53,7 @@ fn refused(folder: &Path, says: &str) {
     let output = command.output().expect("the binary starts");
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(said.contains(says), "{said}");
-    assert!(said.contains("the release that wrote it"), "{said}");
+    assert!(said.contains(OTHER_FORMAT_HINT), "{said}");
     assert_eq!(output.status.code(), Some(4), "{said}");
 }
 
@@ -73,12 +75,12 @@ async fn files_of_another_version_are_refused_by_name() {
                 let path = folder.path().join("manifest");
                 let text = std::fs::read_to_string(&path).expect("the manifest");
                 let (lines, _) = text.split_once("crc32c").expect("a checksum");
-                let other = lines.replace("format = 5", "format = 7");
+                let other = lines.replace("format = 6", "format = 5");
                 assert_ne!(lines, other);
                 std::fs::write(path, other).expect("the manifest");
                 refused(
                     folder.path(),
-                    "manifest has format version 7; this program reads version 5",
+                    "manifest has format version 5; this program reads version 6",
                 );
             }
             "log" => {

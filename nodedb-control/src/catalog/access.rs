@@ -108,8 +108,8 @@ pub(super) fn reads(definition: &Json) -> Option<Vec<(RelationName, usize)>> {
         let name = RelationName::new(schema, read.get(0)?.as_str()?);
         Some((name, read.get(1)?.as_u64()? as usize))
     };
-    let reads = definition.get("reads").and_then(Json::as_array);
-    reads.into_iter().flatten().map(read).collect()
+    let reads = definition.get("reads")?.as_array()?;
+    reads.iter().map(read).collect()
 }
 
 pub(super) fn put_policies(definition: &mut Map<String, Json>, policies: &Policies) {
@@ -175,11 +175,9 @@ pub(crate) fn memberships_json(memberships: &[Membership]) -> Json {
     memberships.iter().map(one).collect()
 }
 
-/// Reads the role memberships from a role's JSON definition, which may have none.
+/// Reads the role memberships from a role's JSON definition. Returns `None` if they are malformed.
 pub(crate) fn memberships(definition: &Json) -> Option<Vec<Membership>> {
-    let Some(all) = definition.get("member_of") else {
-        return Some(Vec::new());
-    };
+    let all = definition.get("member_of")?;
     let one = |json: &Json| match &json.as_array()?[..] {
         [of, by, is_admin] => Some(Membership {
             of: role(of)?,
@@ -214,9 +212,7 @@ pub(crate) fn defaults_json(defaults: &[DefaultGrant]) -> Json {
 }
 
 pub(crate) fn defaults(definition: &Json) -> Option<Vec<DefaultGrant>> {
-    let Some(all) = definition.get("defaults") else {
-        return Some(Vec::new());
-    };
+    let all = definition.get("defaults")?;
     let one = |json: &Json| {
         let word = json.get("kind")?.as_str()?;
         Some(DefaultGrant {

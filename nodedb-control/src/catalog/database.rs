@@ -2,7 +2,7 @@
 //!
 //! All databases share the system collections. Tables and sequences have ids that are unique on the node, and name their
 //! database in their definition. Indexes and streams belong to the database of their table. Schemas, objects and names
-//! have the database in their key. The default database is left out everywhere, so older directories hold only that one.
+//! have the database in their key. The default database is left out everywhere.
 
 use nodedb_types::database::{DEFAULT_DATABASE, Database, StoredSettings};
 use nodedb_types::{DatabaseId, NamespaceId, Result, Value};

@@ -51,7 +51,7 @@ pub fn read(row: &[Value]) -> Result<Role> {
                 .ok_or_else(bad)?,
         ),
     };
-    let settings = definition["settings"].as_array().into_iter().flatten();
+    let settings = definition["settings"].as_array().ok_or_else(bad)?.iter();
     let settings = settings.map(|own| {
         Some((
             own[0].as_u64().map(|id| DatabaseId(id as u32)),
@@ -87,11 +87,8 @@ fn tokens_json(tokens: &[AccessToken]) -> Json {
     tokens.iter().map(definition).collect()
 }
 
-/// Inverse of [`tokens_json`]. Roles of older versions have no tokens.
+/// Inverse of [`tokens_json`].
 fn read_tokens(definitions: &Json) -> Option<Vec<AccessToken>> {
-    if definitions.is_null() {
-        return Some(Vec::new());
-    }
     let token = |definition: &Json| {
         let hash = STANDARD.decode(definition["sha256"].as_str()?).ok()?;
         Some(AccessToken {
@@ -119,8 +116,8 @@ mod tests {
         let tokens = vec![token("ci"), token("The \"other\"")];
         assert_eq!(read_tokens(&tokens_json(&tokens)), Some(tokens));
         assert_eq!(read_tokens(&tokens_json(&[])), Some(Vec::new()));
-        assert_eq!(read_tokens(&Json::Null), Some(Vec::new()));
         for other in [
+            Json::Null,
             json!({}),
             json!([{}]),
             json!([{"name": "x", "sha256": "AA=="}]),

@@ -110,19 +110,14 @@ pub fn stamps_key(database: DatabaseId, table: &Collection, row_key: &[u8]) -> V
     )
 }
 
-/// A flag bit in a table's sync epoch. If it is set, the table's stamps (the merge metadata of its rows) are spread over
-/// all shards. Older epochs lack the bit and keep their stamps on shard 0.
-pub const SPREAD_EPOCH: u64 = 1 << 62;
-
 /// Returns the shard that stores the `sys.sync` row with this key. A table row's stamps (its merge metadata) are usually on
 /// the same shard as that row.
 pub fn shard_of(key: &[u8], seed: u64, shards: u16) -> ShardId {
     let stamps = Kind::parse(key).filter(|(kind, ..)| *kind == Kind::Stamps);
-    match stamps.and_then(|(.., rest)| rest.split_first_chunk()) {
-        Some((epoch, row_key)) if u64::from_be_bytes(*epoch) & SPREAD_EPOCH != 0 => {
-            key::shard_of(row_key, seed, shards)
-        }
-        _ => ShardId::CATALOG,
+    // The row's key follows the epoch.
+    match stamps.and_then(|(.., rest)| rest.get(size_of::<u64>()..)) {
+        Some(row_key) => key::shard_of(row_key, seed, shards),
+        None => ShardId::CATALOG,
     }
 }
 

@@ -466,7 +466,7 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
             })
         })
         .collect::<Result<Vec<_>>>()?;
-    let mut collection = Collection {
+    Ok(Collection {
         id: CollectionId(integer(id)? as u32),
         name: RelationName::from_spelling(text(name)?),
         engine,
@@ -486,10 +486,7 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
         references,
         comments,
         properties,
-    };
-    // Earlier versions kept the option when its column was changed.
-    super::key_value::drop_void_ttl(&mut collection);
-    Ok(collection)
+    })
 }
 
 /// What pairs of hexadecimal digits say.

@@ -38,7 +38,7 @@ pub async fn drop_all(
     let edges = all.iter().flat_map(|target| edges_to(&catalog, target));
     let edges = closure(&catalog, edges.collect(), &all);
     let mut notices = report(&catalog, targets, &edges, cascade)?;
-    // A policy of an earlier release can name a relation in a string without an edge.
+    // The policies are bound again afterwards, in case one needs something to which it has no edge.
     let broken = ddl.broken_policies();
     let doomed = Doomed::new(&all, &edges);
     for target in targets {

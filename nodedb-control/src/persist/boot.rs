@@ -13,12 +13,11 @@ use std::sync::Arc;
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::report::CoreReport;
 use nodedb_bridge::request::Op;
-use nodedb_sql::upgrade::upgrade;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::Stream;
 use nodedb_types::{
-    Collection, CollectionId, CommitTs, CoreId, DatabaseId, Failure, IndexId, NamespaceId,
-    RelationName, Result, SqlState, Value,
+    CollectionId, CommitTs, CoreId, DatabaseId, Failure, IndexId, NamespaceId, RelationName,
+    Result, SqlState, Value,
 };
 
 use super::cores::{emit_step, sweep};
@@ -186,7 +185,6 @@ async fn read_tables(
     let mut tables = BTreeMap::new();
     for row in scope.scan(worker, system::COLLECTIONS).await? {
         let mut collection = system::read_collection(&row)?;
-        upgrade_definitions(&mut collection);
         let calls_temporary = |text: &String| {
             let (called, _) = serial::called(text, serial::kept);
             called.iter().any(RelationName::is_temporary)
@@ -206,8 +204,7 @@ async fn read_tables(
     }
 
     for row in scope.scan(worker, system::INDEXES).await? {
-        let mut index = system::read_index(&row)?;
-        index.condition.iter_mut().for_each(upgrade);
+        let index = system::read_index(&row)?;
         match tables.get(&index.collection) {
             Some(of) => all.add(*of, |catalog| catalog.with_index(Arc::new(index)))?,
             None => forget(worker, system::INDEXES, &row[0]).await?,
@@ -257,24 +254,6 @@ async fn with_options(
         }
     }
     Ok(whole)
-}
-
-/// Rewrites the expressions of a table that an earlier release has stored. Its row follows with its next change.
-fn upgrade_definitions(table: &mut Collection) {
-    for column in &mut table.columns {
-        column.default.iter_mut().for_each(upgrade);
-        if column.is_hidden {
-            upgrade(&mut column.name);
-        }
-    }
-    for check in &mut table.checks {
-        upgrade(&mut check.condition);
-    }
-    for policy in &mut table.policies.all {
-        for condition in [&mut policy.using, &mut policy.check].into_iter().flatten() {
-            upgrade(&mut condition.text);
-        }
-    }
 }
 
 /// Deletes an orphaned row of a system collection. If the disk is full, the row stays until a later startup. On a follower
@@ -405,7 +384,7 @@ fn names_of(catalog: &Snapshot) -> impl Iterator<Item = (String, u32)> {
     wanted.into_iter().map(move |(name, id)| (key(name), id))
 }
 
-/// Names are written with their relations. A release before there were any has left none.
+/// Makes `sys.names` match the catalogs: deletes the names that nothing has, and adds the missing ones.
 async fn reconcile_names(worker: &Worker, catalogs: &[Snapshot]) -> Result<()> {
     let mut wanted: BTreeMap<String, u32> = catalogs.iter().flat_map(names_of).collect();
     for row in store::scan(worker, system::NAMES).await? {

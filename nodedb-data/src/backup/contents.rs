@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 use std::path::Path;
 
+use nodedb_types::failure::OTHER_FORMAT_HINT;
 use nodedb_types::{CommitTs, CoreId, Failure, Lsn, Result, ShardId, SqlState};
 
 use super::damaged;
@@ -254,8 +255,7 @@ impl Contents {
                 "{} is a backup of format version {version}; this program reads version {VERSION}",
                 path.display()
             );
-            return Err(Failure::new(SqlState::FormatVersion, message)
-                .with_hint("Use the release that wrote it."));
+            return Err(Failure::new(SqlState::FormatVersion, message).with_hint(OTHER_FORMAT_HINT));
         }
         Contents::items(body).ok_or_else(wrong)
     }

@@ -12,6 +12,7 @@ use std::path::Path;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use nodedb_types::failure::OTHER_FORMAT_HINT;
 use nodedb_types::{Collection, CommitTs, Failure, Index, IndexId, Lsn, Result, SqlState, TxnId};
 
 use super::Shard;
@@ -495,14 +496,11 @@ pub async fn read_root(file: &StoreFile, database: u64) -> Result<Option<Root>> 
         // Beside a root of this version, one that is not whole is damaged.
         if is_whole || newest.is_none() {
             let message = format!(
-                "the store of shard {} has format version {version}; this program reads version {} and \
-                 converts those from {} on",
+                "the store of shard {} has format version {version}; this program reads version {}",
                 file.shard,
-                manifest::VERSION,
-                manifest::OLDEST
+                manifest::VERSION
             );
-            return Err(Failure::new(SqlState::FormatVersion, message)
-                .with_hint("Open the data directory with the release that wrote it."));
+            return Err(Failure::new(SqlState::FormatVersion, message).with_hint(OTHER_FORMAT_HINT));
         }
     }
     Ok(newest)

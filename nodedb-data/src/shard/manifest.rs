@@ -17,9 +17,6 @@ use crate::wal::{Chain, ChainId, Position, segment_name};
 
 const MAGIC: [u8; 8] = *b"NDBSTORE";
 pub const VERSION: u32 = 5;
-/// The oldest format version that can still be read. Files of older versions than the current one are
-/// [converted](super::convert) at startup.
-pub const OLDEST: u32 = 3;
 const ROOT_HEADER_BYTES: usize = 128;
 /// Most extents of a manifest.
 const MANIFEST_EXTENTS_MAX: usize = (BLOCK_BYTES - ROOT_HEADER_BYTES) / Extent::ENCODED;
@@ -96,16 +93,11 @@ impl Root {
     /// checksum is valid.
     pub fn other_version(bytes: &[u8]) -> Option<(u32, bool)> {
         let found = version(bytes)?;
-        (!is_read(found.0)).then_some(found)
-    }
-
-    /// Whether the block is a valid root in an older format version that can be converted.
-    pub fn is_previous(bytes: &[u8]) -> bool {
-        matches!(version(bytes), Some((OLDEST..VERSION, true)))
+        (found.0 != VERSION).then_some(found)
     }
 
     fn fields(fields: &mut Fields<'_>) -> Result<Root> {
-        if !is_read(fields.u32()?) {
+        if fields.u32()? != VERSION {
             return Err(malformed("a root of another version"));
         }
         fields.u32()?;
@@ -136,10 +128,6 @@ impl Root {
             manifest,
         })
     }
-}
-
-fn is_read(version: u32) -> bool {
-    matches!(version, OLDEST..=VERSION)
 }
 
 /// The version of a root, and whether its checksum holds. Roots of all versions begin with the magic,
@@ -459,14 +447,6 @@ fn table(fields: &mut Fields<'_>) -> Result<(u32, Extent)> {
     Ok((number, extent(fields)?))
 }
 
-/// Rewrites an encoded root in place, so that it has the oldest format version that can still be read.
-#[cfg(test)]
-pub fn as_previous(root: &mut [u8]) {
-    root[8..12].copy_from_slice(&OLDEST.to_le_bytes());
-    let crc = root_crc(root);
-    root[12..16].copy_from_slice(&crc.to_le_bytes());
-}
-
 /// Returns the paths of the WAL segments that are missing although the replay of one of these checkpoints must start in
 /// them. The check does not use the data directory's file inventory.
 pub fn missing_for<'a>(
@@ -531,12 +511,13 @@ mod tests {
             torn[at] ^= 1;
             assert_eq!(Root::decode(&torn, 3, ShardId(2)), None, "byte {at}");
         }
-        let mut previous = bytes.clone();
-        as_previous(&mut previous);
-        assert_eq!(Root::decode(&previous, 3, ShardId(2)), Some(root()));
-        assert!(Root::is_previous(&previous) && !Root::is_previous(&bytes));
-        previous[8] = 2;
-        assert_eq!(Root::other_version(&previous), Some((2, false)));
+        let mut older = bytes.clone();
+        older[8] = 4;
+        assert_eq!(Root::other_version(&older), Some((4, false)));
+        let crc = root_crc(&older);
+        older[12..16].copy_from_slice(&crc.to_le_bytes());
+        assert_eq!(Root::other_version(&older), Some((4, true)));
+        assert_eq!(Root::decode(&older, 3, ShardId(2)), None);
         let long = Root {
             manifest: vec![extent(5); 700],
             ..root()

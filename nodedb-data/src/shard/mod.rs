@@ -4,7 +4,6 @@
 pub mod apply;
 pub mod checkpoint;
 pub mod columnar;
-pub mod convert;
 pub mod effect;
 pub mod hints;
 pub mod insert;

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use nodedb_types::failure::OTHER_FORMAT_HINT;
 use nodedb_types::limits::WAL_FRAME_BYTES_MAX;
 use nodedb_types::{Failure, SqlState};
 
@@ -65,7 +66,7 @@ impl From<WalError> for Failure {
             WalError::Io(error) => error.into(),
             WalError::OtherVersion { .. } => {
                 Failure::new(SqlState::FormatVersion, error.to_string())
-                    .with_hint("Open the data directory with the release that wrote it.")
+                    .with_hint(OTHER_FORMAT_HINT)
             }
             WalError::Corrupt { .. } => Failure::new(SqlState::DataCorrupted, "the log is damaged")
                 .with_detail(error.to_string()),

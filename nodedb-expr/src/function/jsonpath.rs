@@ -3,7 +3,6 @@
 //! The arguments are a document, a path, the variables, and whether errors of the path are suppressed. The binder adds
 //! the session's time zone to the forms whose names end with `_tz`.
 
-mod decimal;
 mod evaluate;
 mod layout;
 mod method;

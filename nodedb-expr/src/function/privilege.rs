@@ -65,7 +65,7 @@ fn wanted(list: &str, kind: ObjectKind) -> Result<Wanted> {
             Some(word) => (word, true),
             None => (&*upper, false),
         };
-        // One of older versions, which no role has any more.
+        // PostgreSQL accepts this name, although no role has the privilege.
         if kind == ObjectKind::Table && word == "RULE" {
             continue;
         }

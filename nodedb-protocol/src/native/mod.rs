@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures::future::{Either, select};
 use nodedb_types::access_token;
 use nodedb_types::database::DEFAULT_DATABASE;
-use nodedb_types::role::{OWNER, Role};
+use nodedb_types::role::Role;
 use nodedb_types::wire::{
     self, Challenge, Done, HEADER_BYTES, Header, Hello, Kind, Login, Request, Writer,
 };
@@ -86,7 +86,6 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
         origin,
         certified,
         admission,
-        version: 0,
         is_exclusive: false,
         expected: schema::Expected::default(),
         buffers: worker.node.shared().buffers.clone(),
@@ -169,8 +168,6 @@ struct Connection {
     /// The user that the client's certificate names.
     certified: Option<String>,
     admission: Admission,
-    /// Of the protocol, once it is agreed on.
-    version: u16,
     /// The client does not share its session.
     is_exclusive: bool,
     expected: schema::Expected,
@@ -276,8 +273,8 @@ impl Connection {
         worker: &Worker,
     ) -> Result<Arc<Role>, End> {
         let known = async {
-            self.version = self.greet(read).await?;
-            self.authenticate(read, worker, self.version).await
+            self.greet(read).await?;
+            self.authenticate(read, worker).await
         };
         // reason: a client that says nothing holds a connection.
         let known = tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, known).await;
@@ -288,20 +285,9 @@ impl Connection {
         &mut self,
         read: &mut BufReader<ReadHalf<Stream>>,
         worker: &Worker,
-        version: u16,
     ) -> Result<Arc<Role>, End> {
         let (node, origin) = (&worker.node, self.origin);
         let demand = |user| login::demand(node, user, origin, self.certified.as_deref());
-        if version < wire::LOGIN_VERSION {
-            // Older clients cannot say who they are.
-            return match demand(OWNER).map_err(End::Broken)? {
-                Demand::Nothing(role) => Ok(role),
-                Demand::Password(_) => Err(End::Broken(Failure::new(
-                    SqlState::InvalidAuthorization,
-                    "this version of the native protocol does not support passwords",
-                ))),
-            };
-        }
         let begun = login_frame(read).await?;
         let done = |data: String| Challenge {
             data,
@@ -342,8 +328,8 @@ impl Connection {
         Ok(self.write.flush().await?)
     }
 
-    /// Gives the version that both speak.
-    async fn greet(&mut self, read: &mut BufReader<ReadHalf<Stream>>) -> Result<u16, End> {
+    /// Answers the client's `Hello`. Refuses a client of another protocol version.
+    async fn greet(&mut self, read: &mut BufReader<ReadHalf<Stream>>) -> Result<(), End> {
         let (header, payload) = read_frame(read, login::MESSAGE_BYTES_MAX, None).await?;
         header.check(&payload).map_err(End::Broken)?;
         if header.kind != Kind::Hello {
@@ -352,23 +338,19 @@ impl Connection {
                 "the first frame must be a greeting",
             )));
         }
+        let version = Hello::decode_version(&payload).map_err(End::Broken)?;
+        wire::check_versions(version, wire::VERSION).map_err(End::Broken)?;
         let hello = Hello::decode(&payload).map_err(End::Broken)?;
-        if hello.version == 0 {
-            return Err(End::Broken(Failure::unsupported(
-                "version 0 of the native protocol",
-            )));
-        }
         let agent = concat!("nodedb/", env!("CARGO_PKG_VERSION")).to_owned();
-        let chosen = Hello {
-            version: hello.version.min(wire::VERSION),
+        let reply = Hello {
+            version: wire::VERSION,
             agent,
             database: None,
         };
         self.is_exclusive = hello.agent.ends_with(" exclusive");
         self.database = hello.database;
-        self.send(0, Kind::Hello, &chosen.encode()).await?;
-        self.write.flush().await?;
-        Ok(chosen.version)
+        self.send(0, Kind::Hello, &reply.encode()).await?;
+        Ok(self.write.flush().await?)
     }
 
     async fn send(&mut self, number: u32, kind: Kind, payload: &[u8]) -> Result<(), End> {
@@ -383,9 +365,6 @@ impl Connection {
 
     async fn send_notices(&mut self, number: u32, session: &Session) -> Result<(), End> {
         let notices = session.notices().take();
-        if self.version < wire::NOTICE_VERSION {
-            return Ok(());
-        }
         for notice in notices {
             let mut writer = Writer::new();
             writer.notice(&notice);

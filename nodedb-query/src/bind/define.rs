@@ -227,7 +227,7 @@ pub(super) struct Mode {
 }
 
 /// Refuses generated columns that depend on anything but the row's own values. Columns that are unchanged from `before` are
-/// not checked again, because an earlier release may have accepted more.
+/// not checked again.
 pub(super) fn check_generated(
     collection: &Arc<Collection>,
     before: Option<&Collection>,

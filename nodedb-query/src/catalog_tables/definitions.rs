@@ -3,8 +3,8 @@
 //! * `ndb_view_dependencies`: the views, materialized views and property graphs that each of these reads.
 //! * `ndb_versioned_tables` and `ndb_periods`: system time and valid time.
 //! * `ndb_property_graphs`: each graph with the statement that creates it.
-//! * `ndb_shadowed_definitions`: views and row policies of earlier releases, whose names were stored unresolved, where a
-//!   later column would now capture one. They work, but cannot be dumped.
+//! * `ndb_shadowed_definitions`: views and row policies with a name that is stored unqualified, because one alias hides
+//!   another, and that a later column would now capture. They work, but cannot be dumped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

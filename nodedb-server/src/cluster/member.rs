@@ -30,7 +30,6 @@ use super::files::Files;
 use super::ports::Port;
 use super::{PeerSocket, advertised};
 use crate::data_dir::DataDir;
-use crate::data_dir::convert::convert;
 use crate::planes::{self, Planes, Setup};
 use crate::planted;
 use crate::sockets::{Sockets, cannot};
@@ -248,8 +247,7 @@ impl Supervisor {
     /// Opens the planes as a follower.
     fn open(&mut self) -> Result<Planes> {
         let config = &self.setup.config;
-        let mut data_dir = DataDir::under_lock(&config.data_dir, config.shards, &self.lock)?;
-        convert(&mut data_dir)?;
+        let data_dir = DataDir::under_lock(&config.data_dir, config.shards, &self.lock)?;
         let mut planes = Planes::open(&self.setup, data_dir)?;
         let ends = planes.raft_ends.take().expect("the planes are a replica");
         let (node, port) = (&planes.node, Port(self.cluster.handle().clone()));

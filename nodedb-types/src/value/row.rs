@@ -18,7 +18,7 @@
 //! | physical type | bytes |
 //! |---|---|
 //! | bool | 1: 0 or 1 |
-//! | int2, int4, int8, float4, float8 | 2, 4 or 8; a NaN is the positive quiet one, rows written before that was so may hold others |
+//! | int2, int4, int8, float4, float8 | 2, 4 or 8; a NaN is the positive quiet one |
 //! | numeric | see [`crate::numeric`] |
 //! | text, jsonb | UTF-8 |
 //! | bytea, geometry, geography | as they are (EWKB) |

@@ -161,10 +161,7 @@ impl Writer {
         for part in [&table, &object.column, &object.constraint] {
             self.option(part.as_deref(), Writer::text);
         }
-        // Last, and only if there is one, because clients of version 2 do not read it.
-        if let Some(context) = failure.context() {
-            self.text(context);
-        }
+        self.text(failure.context().unwrap_or_default());
     }
 
     pub fn notice(&mut self, notice: &Notice) {
@@ -408,8 +405,9 @@ impl<'a> Reader<'a> {
         }
         let (table, column) = (self.option(Reader::text)?, self.option(Reader::text)?);
         let constraint = self.option(Reader::text)?;
-        if !self.rest.is_empty() {
-            failure = failure.with_context(self.text()?);
+        let context = self.text()?;
+        if !context.is_empty() {
+            failure = failure.with_context(context);
         }
         Ok(failure.with_object(Object {
             table: table.map(|name| RelationName::from_spelling(&name)),

@@ -1,4 +1,4 @@
-//! The request for a tree of related rows, which version 5 of the protocol has added.
+//! The request for a tree of related rows.
 //!
 //! The answer has the root's rows. Behind their own columns they have one `bytea[]` for each relation, with an element
 //! for each related row. An element is a list of names and values, whose last ones are such arrays again.
@@ -50,7 +50,6 @@ fn over_budget(message: String) -> Failure {
 impl Level {
     fn write(&self, w: &mut Writer) {
         self.query.write(w);
-        self.query.options.write(w);
         w.list(&self.relations, |w, relation| {
             w.text(&relation.name);
             w.bool(relation.is_many);
@@ -63,8 +62,7 @@ impl Level {
         if depth > FETCH_DEPTH_MAX {
             return Err(too_deep(FETCH_DEPTH_MAX));
         }
-        let mut query = SetQuery::read(r)?;
-        query.options = super::SearchOptions::read(r)?;
+        let query = SetQuery::read(r)?;
         let relations = r.list(|r| {
             Ok(Relation {
                 name: r.text()?,

@@ -9,7 +9,7 @@ use crate::{Failure, Result, SqlState, Value};
 /// The first message that the client and the server each send on a native protocol connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// The protocol version. The client sends the newest that it supports, and the server replies with the chosen one.
+    /// The sender's protocol version.
     pub version: u16,
     /// Name and version of the program, for logs.
     pub agent: String,
@@ -29,15 +29,24 @@ impl Hello {
         w.finish()
     }
 
-    pub fn decode(payload: &[u8]) -> Result<Hello> {
-        let mut r = Reader::new(payload);
+    /// Reads only the version, which has the same place in the `Hello` of every version. Fails with 08P01.
+    pub fn decode_version(payload: &[u8]) -> Result<u16> {
+        Hello::read_version(&mut Reader::new(payload))
+    }
+
+    fn read_version(r: &mut Reader<'_>) -> Result<u16> {
         if r.u32()? != MAGIC {
             return Err(violation("not the native protocol").with_hint(
                 "Connect psql to the pgwire port, and browsers and curl to the HTTP port.",
             ));
         }
+        r.u16()
+    }
+
+    pub fn decode(payload: &[u8]) -> Result<Hello> {
+        let mut r = Reader::new(payload);
         let hello = Hello {
-            version: r.u16()?,
+            version: Hello::read_version(&mut r)?,
             agent: r.text()?,
             database: (!r.is_empty()).then(|| r.text()).transpose()?,
         };
@@ -293,8 +302,7 @@ fn read_term(r: &mut Reader<'_>, depth: usize) -> Result<Term> {
 }
 
 impl SetQuery {
-    /// Whether the query uses rank fusion or search options, which need a server with protocol version
-    /// [`SEARCH_VERSION`](super::SEARCH_VERSION) or later.
+    /// Whether the query uses rank fusion or search options.
     pub fn is_search(&self) -> bool {
         matches!(self.order, Order::Fusion(_)) || self.options != SearchOptions::default()
     }
@@ -328,6 +336,7 @@ impl SetQuery {
         w.list(&self.columns, |w, c| w.text(c));
         w.option(self.score.as_deref(), Writer::text);
         w.bool(self.count);
+        self.options.write(w);
     }
 
     pub(super) fn read(r: &mut Reader<'_>) -> Result<SetQuery> {
@@ -355,7 +364,7 @@ impl SetQuery {
             columns: r.list(Reader::text)?,
             score: r.option(Reader::text)?,
             count: r.bool()?,
-            options: SearchOptions::default(),
+            options: SearchOptions::read(r)?,
         })
     }
 }
@@ -402,33 +411,28 @@ impl Request {
                 w.text(collection);
                 w.list(keys, Writer::value);
             }
-            Request::Query(query) if query.is_search() => {
-                w.u8(9);
-                query.write(w);
-                query.options.write(w);
-            }
             Request::Query(query) => {
                 w.u8(4);
                 query.write(w);
             }
             Request::Fetch(fetch) => {
-                w.u8(10);
+                w.u8(9);
                 fetch.write(w);
             }
             Request::Copy { text } => {
-                w.u8(11);
+                w.u8(10);
                 w.text(text);
             }
             Request::TypedSql { text, params } => {
-                w.u8(12);
+                w.u8(11);
                 w.text(text);
                 w.list(params, Writer::value);
             }
             Request::ExpectSchema { schema } => {
-                w.u8(13);
+                w.u8(12);
                 w.text(schema);
             }
-            Request::DescribeSchema => w.u8(14),
+            Request::DescribeSchema => w.u8(13),
             Request::Ping => w.u8(5),
             Request::Begin => w.u8(6),
             Request::Commit => w.u8(7),
@@ -467,19 +471,14 @@ impl Request {
             6 => Request::Begin,
             7 => Request::Commit,
             8 => Request::Rollback,
-            9 => {
-                let mut query = SetQuery::read(&mut r)?;
-                query.options = SearchOptions::read(&mut r)?;
-                Request::Query(query)
-            }
-            10 => Request::Fetch(Box::new(Fetch::read(&mut r)?)),
-            11 => Request::Copy { text: r.text()? },
-            12 => Request::TypedSql {
+            9 => Request::Fetch(Box::new(Fetch::read(&mut r)?)),
+            10 => Request::Copy { text: r.text()? },
+            11 => Request::TypedSql {
                 text: r.text()?,
                 params: r.list(Reader::value)?,
             },
-            13 => Request::ExpectSchema { schema: r.text()? },
-            14 => Request::DescribeSchema,
+            12 => Request::ExpectSchema { schema: r.text()? },
+            13 => Request::DescribeSchema,
             _ => return Err(violation("a request of unknown kind")),
         };
         let items = r.items();

@@ -11,9 +11,9 @@
 //! | 13 | 3 | zero |
 //! | 16 | | payload |
 //!
-//! The client's first frame is `Hello` with the magic word and the versions it speaks; the server
-//! answers with the one it chose. Then the client says who it is with `Login`, as often as the server
-//! answers with a challenge. Requests may be sent without waiting; answers come in the order
+//! The client's first frame is `Hello` with the magic word and its protocol version; the server
+//! answers with its own `Hello`, or refuses another version. Then the client says who it is with `Login`,
+//! as often as the server answers with a challenge. Requests may be sent without waiting; answers come in the order
 //! of the requests. An answer is `Rows` frames (an Arrow IPC stream cut into pieces: schema first)
 //! and one `Done`, or a `Failed`. A length is checked against the limit, and memory grows only
 //! with bytes that have arrived.
@@ -34,21 +34,8 @@ use crate::{Failure, Result, SqlState};
 pub const MAGIC: u32 = u32::from_le_bytes(*b"NDB1");
 /// The protocol's name in a TLS handshake (ALPN).
 pub const ALPN: &[u8] = b"ndb";
-/// The version spoken by this build.
-pub const VERSION: u16 = 7;
-/// The first protocol version with [`Request::TypedSql`] and the schema requests.
-pub const SCHEMA_VERSION: u16 = 7;
-/// The first protocol version that supports [`Request::Copy`]. From this version on, the reply to a ping also reports the
-/// transaction state.
-pub const COPY_VERSION: u16 = 6;
-/// The first protocol version with the request [`Fetch`].
-pub const FETCH_VERSION: u16 = 5;
-/// The first protocol version in which a set query can have a [`Fusion`] and [`SearchOptions`].
-pub const SEARCH_VERSION: u16 = 4;
-/// The first protocol version in which clients receive notices.
-pub const NOTICE_VERSION: u16 = 3;
-/// The first protocol version in which clients log in.
-pub const LOGIN_VERSION: u16 = 2;
+/// The protocol version of this build. A client and a server must have the same one.
+pub const VERSION: u16 = 8;
 /// The command tag in the reply to a ping inside a transaction. In a failed transaction the tag is
 /// [`IN_FAILED_TRANSACTION`], and outside of a transaction it is empty.
 pub const IN_TRANSACTION: &str = "IN TRANSACTION";
@@ -112,6 +99,17 @@ pub struct Header {
 
 fn violation(message: &str) -> Failure {
     Failure::new(SqlState::ProtocolViolation, message)
+}
+
+/// Fails with 08P01 unless a client and a server have the same protocol version.
+pub fn check_versions(client: u16, server: u16) -> Result<()> {
+    if client == server {
+        return Ok(());
+    }
+    let message = format!(
+        "the client speaks version {client} of the native protocol, but the server speaks version {server}"
+    );
+    Err(violation(&message).with_hint("Use a client of the same release as the server."))
 }
 
 impl Header {

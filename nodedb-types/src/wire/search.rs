@@ -1,5 +1,4 @@
-//! The parts of a set query that version 4 of the protocol has added: fusion, computed columns, the accuracy of a
-//! vector search, and `EXPLAIN WHY`.
+//! The parts of a set query for searches: fusion, computed columns, the accuracy of a vector search, and `EXPLAIN WHY`.
 
 use super::codec::{Reader, Writer};
 use super::message::{Argument, read_arguments, write_arguments};

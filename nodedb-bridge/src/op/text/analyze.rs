@@ -19,7 +19,6 @@ use nodedb_types::limits::{COLUMNS_MAX, ROW_BYTES_MAX};
 use nodedb_types::{DataType, Failure, Index, Result, SqlState, Value};
 use unicode_normalization::UnicodeNormalization;
 
-use super::stem;
 use super::words::{self, Cursor, Kind, TOKEN_BYTES_MAX, Token};
 
 /// Longest list of stop words or synonyms, bytes. A core analyzes it in one piece.
@@ -49,7 +48,7 @@ const ANALYZERS: [(&str, Method, &str); 21] = [
     ("arabic", Method::Snowball(Algorithm::Arabic), "ar"),
     ("danish", Method::Snowball(Algorithm::Danish), "da"),
     ("dutch", Method::Snowball(Algorithm::Dutch), "nl"),
-    ("english", Method::English, "en"),
+    ("english", Method::Snowball(Algorithm::English), "en"),
     ("finnish", Method::Snowball(Algorithm::Finnish), "fi"),
     ("french", Method::Snowball(Algorithm::French), "fr"),
     ("german", Method::Snowball(Algorithm::German), "de"),
@@ -72,7 +71,6 @@ enum Method {
     Keyword,
     /// Of so many characters.
     Grams(usize),
-    English,
     Snowball(Algorithm),
 }
 
@@ -265,7 +263,6 @@ impl Analyzer {
         let stem = match self.method {
             // Its end is a hash.
             _ if token.len() > TOKEN_BYTES_MAX => Cow::Borrowed(token),
-            Method::English => stem::english(token),
             Method::Snowball(algorithm) => Stemmer::new(algorithm).stem(token),
             Method::Simple | Method::Keyword | Method::Grams(_) => Cow::Borrowed(token),
         };
@@ -277,7 +274,9 @@ impl Analyzer {
 
     /// Whether stemming always keeps a token's first byte. The German stemmer, for example, changes that of `äpfel`.
     pub(super) fn keeps_first_byte(&self) -> bool {
-        !matches!(self.method, Method::Snowball(_)) && self.synonyms.is_empty()
+        let may_change =
+            matches!(self.method, Method::Snowball(algorithm) if algorithm != Algorithm::English);
+        !may_change && self.synonyms.is_empty()
     }
 
     pub(super) fn has_grams(&self) -> bool {

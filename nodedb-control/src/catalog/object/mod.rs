@@ -9,8 +9,6 @@
 //! | `name` | the name with its schema |
 //! | `source` | the SQL text of the definition, such as a view's query |
 //! | `definition` | `kind`, `database`, the owner and privileges, and what the kind adds |
-//!
-//! Rows of earlier releases have neither `kind` nor `database`. They are views of the default database.
 
 mod extension;
 mod group;
@@ -242,17 +240,10 @@ impl Object {
             return Err(bad());
         };
         let definition = json_of(definition)?;
-        let kind = match definition.get("kind") {
-            Some(name) => Kind::ALL.into_iter().find(|kind| name == kind.name()),
-            None => Some(Kind::View),
-        };
-        let database = match definition.get("database") {
-            Some(id) => id
-                .as_u64()
-                .and_then(|id| id.try_into().ok())
-                .map(DatabaseId),
-            None => Some(DatabaseId::DEFAULT),
-        };
+        let mut kinds = Kind::ALL.into_iter();
+        let kind = kinds.find(|kind| definition["kind"] == kind.name());
+        let database = definition["database"].as_u64();
+        let database = database.and_then(|id| id.try_into().ok()).map(DatabaseId);
         let stored = Stored {
             id: CollectionId(super::database::split_key(id)?.1),
             name: RelationName::from_spelling(text(name)?),
@@ -314,10 +305,11 @@ mod tests {
     }
 
     #[test]
-    fn a_row_of_an_earlier_release_is_a_view() {
-        let row = row_with(|all| all.retain(|name, _| name != "kind" && name != "database"));
-        let read = Object::from_row(&row).expect("an object");
-        assert_eq!(read, (DatabaseId::DEFAULT, view()));
+    fn a_row_without_its_kind_or_database_is_corrupt() {
+        for member in ["kind", "database"] {
+            let row = row_with(|all| all.retain(|name, _| name != member));
+            assert!(Object::from_row(&row).is_err(), "{member}");
+        }
     }
 
     #[test]

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use nodedb_query::Resolution;
-use nodedb_sql::parse;
 use nodedb_types::access::{Authority, Policy};
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, CollectionId, DataType, RelationName};
@@ -32,12 +31,12 @@ pub struct Readers {
     /// Set only for a document collection, where the name was a field until now.
     new_name: Option<NewName>,
     views: Vec<(CollectionId, Vec<Resolution>)>,
-    /// The types that the views gave. A view of an older release may have recorded others.
+    /// The types that the views gave before the operation.
     view_types: Vec<(CollectionId, Vec<DataType>)>,
     policies: Vec<(PolicyName, Vec<Resolution>)>,
-    /// Set when a column is added: the readers whose text has resolved names. They must stay valid in a dump.
-    resolved_views: Vec<CollectionId>,
-    resolved_policies: Vec<PolicyName>,
+    /// Set when a column is added: the readers that a dump would restore with the same meaning. That must stay so.
+    dumpable_views: Vec<CollectionId>,
+    dumpable_policies: Vec<PolicyName>,
 }
 
 impl Readers {
@@ -48,17 +47,17 @@ impl Readers {
         let is_read = |reads: &[(RelationName, usize)]| reads.iter().any(|r| r.0 == table.name);
         let views = catalog.views_over(&table.name);
         let adds_column = matches!(new_name, Some(NewName::Added(_)));
-        let resolved_views = views
+        let dumpable_views = views
             .iter()
-            .filter(|view| adds_column && is_view_resolved(ddl, view));
-        let resolved_views = resolved_views.map(|view| view.id).collect();
+            .filter(|view| adds_column && !is_view_shadowed(ddl, view));
+        let dumpable_views = dumpable_views.map(|view| view.id).collect();
         let view_types = views
             .iter()
             .filter_map(|view| Some((view.id, types_of(ddl, view)?)));
         let views = views
             .iter()
             .filter_map(|view| Some((view.id, of_view(ddl, view)?)));
-        let (mut policies, mut resolved_policies) = (Vec::new(), Vec::new());
+        let (mut policies, mut dumpable_policies) = (Vec::new(), Vec::new());
         for owner in catalog.all_collections() {
             for policy in &owner.policies.all {
                 let mut conditions = [&policy.using, &policy.check].into_iter().flatten();
@@ -66,8 +65,8 @@ impl Readers {
                     && let Some(resolutions) = of_policy(ddl, owner, policy)
                 {
                     let name = (owner.name.clone(), policy.name.clone());
-                    if adds_column && is_policy_resolved(ddl, owner, policy) {
-                        resolved_policies.push(name.clone());
+                    if adds_column && !is_policy_shadowed(ddl, owner, policy) {
+                        dumpable_policies.push(name.clone());
                     }
                     policies.push((name, resolutions));
                 }
@@ -83,8 +82,8 @@ impl Readers {
             views: views.collect(),
             view_types: view_types.collect(),
             policies,
-            resolved_views,
-            resolved_policies,
+            dumpable_views,
+            dumpable_policies,
         }
     }
 
@@ -102,9 +101,8 @@ impl Readers {
     pub fn is_view_changed(&self, ddl: &DdlContext, view: &Arc<View>) -> bool {
         let before = self.views.iter().find(|(id, _)| *id == view.id);
         let both = before.zip(of_view(ddl, view));
-        let is_shadowed = || ddl.bind(|context| Ok(nodedb_query::is_view_shadowed(view, context)));
         both.is_some_and(|((_, before), after)| self.differ(before, &after, true))
-            || self.resolved_views.contains(&view.id) && is_shadowed() == Ok(true)
+            || self.dumpable_views.contains(&view.id) && is_view_shadowed(ddl, view)
     }
 
     /// Returns the row policies that still bind after the table change, but whose names now resolve differently.
@@ -117,7 +115,7 @@ impl Readers {
             let policy = owner.policies.all.iter().find(|p| p.name == *name)?;
             let after = of_policy(ddl, owner, policy)?;
             let differ = self.differ(before, &after, is_own)
-                || self.resolved_policies.contains(id) && is_policy_shadowed(ddl, owner, policy);
+                || self.dumpable_policies.contains(id) && is_policy_shadowed(ddl, owner, policy);
             differ.then(|| (table.clone(), name.clone()))
         };
         self.policies.iter().filter_map(changed).collect()
@@ -169,29 +167,8 @@ fn types_of(ddl: &DdlContext, view: &Arc<View>) -> Option<Vec<DataType>> {
     types.ok()
 }
 
-/// Whether creating the view from its stored text would store the same text. Earlier releases stored it as written.
-fn is_view_resolved(ddl: &DdlContext, view: &View) -> bool {
-    let names: Vec<String> = view.columns.iter().map(|(name, _)| name.clone()).collect();
-    let again = ddl.bind_as(Authority::of_node(), |context| {
-        nodedb_query::view_of(
-            view.name.clone(),
-            &parse::query(&view.query)?,
-            &names,
-            context,
-        )
-    });
-    again.is_ok_and(|again| again.query == view.query)
-}
-
-/// Whether creating the policy again from its stored conditions would store the same text.
-fn is_policy_resolved(ddl: &DdlContext, table: &Arc<Collection>, policy: &Policy) -> bool {
-    let mut conditions = [&policy.using, &policy.check].into_iter().flatten();
-    conditions.all(|condition| {
-        let again = ddl.bind(|context| {
-            nodedb_query::policy_condition(table, &parse::expression(&condition.text)?, context)
-        });
-        again.is_ok_and(|again| again.text == condition.text)
-    })
+fn is_view_shadowed(ddl: &DdlContext, view: &Arc<View>) -> bool {
+    ddl.bind(|context| Ok(nodedb_query::is_view_shadowed(view, context))) == Ok(true)
 }
 
 fn is_policy_shadowed(ddl: &DdlContext, table: &Arc<Collection>, policy: &Policy) -> bool {

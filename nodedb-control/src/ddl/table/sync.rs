@@ -137,7 +137,7 @@ pub(in crate::ddl) fn fit(table: &mut Collection, epoch: impl FnOnce() -> u64) -
         return Ok(());
     };
     if own.epoch == 0 {
-        own.epoch = epoch() | crate::catalog::sync::SPREAD_EPOCH;
+        own.epoch = epoch();
     }
     own.counters.retain(|at| !table.columns[*at].is_hidden);
     for (at, column) in own.counters.iter().map(|at| (at, &table.columns[*at])) {

@@ -4,7 +4,6 @@ mod checkpoints;
 mod columns;
 mod compaction;
 mod concurrent;
-mod convert;
 mod dependents;
 mod faults;
 mod ids;

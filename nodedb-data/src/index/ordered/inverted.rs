@@ -21,7 +21,6 @@ use crate::index::{Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, Tru
 use crate::pace::{Budget, Turn};
 use crate::row_set::BlockSet;
 
-/// Version 2 had only the elements of JSON arrays.
 const VERSION: u16 = 3;
 /// Units for taking one row apart.
 const ROW_UNITS: u32 = 16;

@@ -6,11 +6,22 @@ use std::cell::{Cell, OnceCell};
 use nodedb_types::datatype::table::jsonpath::{Expression, LAST_LEVEL, Step};
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::json::{Json, negated};
+use nodedb_types::numeric::Numeric;
 use nodedb_types::{Failure, Result, SqlState, budget};
 
-use super::decimal::Decimal;
 use super::layout::Ids;
 use super::moment::Moment;
+
+/// Parses the text of a JSON number. A number beyond the limits of `numeric` is an error that can be suppressed.
+pub(super) fn parse_number(digits: &str) -> Outcome<Numeric> {
+    budget::spend(16 * digits.len());
+    Numeric::parse(digits).map_err(Stop::Error)
+}
+
+/// Converts the result of arithmetic to a JSON number. Its failure becomes an error that can be suppressed.
+pub(super) fn json_number(result: Result<Numeric>) -> Outcome<Json> {
+    Ok(Json::Number(result.map_err(Stop::Error)?.to_string()))
+}
 
 /// Why an evaluation ends early.
 pub(super) enum Stop {
@@ -206,7 +217,7 @@ impl<'a> Evaluator<'a> {
             self.operands(right, scope, true)?,
         );
         let number = |side: &str, operands: &[Operand]| match operands {
-            [Operand::Scalar(Json::Number(digits))] => Decimal::parse(digits).map_err(Stop::Error),
+            [Operand::Scalar(Json::Number(digits))] => parse_number(digits),
             _ => error(
                 SqlState::SingletonJsonItemRequired,
                 format!(
@@ -214,8 +225,14 @@ impl<'a> Evaluator<'a> {
                 ),
             ),
         };
-        let result = number("left", &left)?.compute(operator, number("right", &right)?);
-        result.map(Decimal::into_json).map_err(Stop::Error)
+        let (left, right) = (number("left", &left)?, number("right", &right)?);
+        json_number(match operator {
+            '+' => left.checked_add(&right),
+            '-' => left.checked_sub(&right),
+            '*' => left.checked_mul(&right),
+            '%' => left.checked_rem(&right),
+            _ => left.checked_div(&right),
+        })
     }
 
     fn signed(

@@ -4,9 +4,9 @@ use nodedb_types::datatype::table::jsonpath::Method;
 use nodedb_types::json::{EXPANSION_MAX, Json, decimal};
 use nodedb_types::{DataType, SqlState, Value, text};
 
-use super::decimal::Decimal;
-use super::evaluate::{Evaluator, Item, Outcome, Scope, Sink, Stop, error};
+use super::evaluate::{Evaluator, Item, Outcome, Scope, Sink, error, json_number, parse_number};
 use super::layout::Ids;
+use crate::function::math::{ceiling, floor};
 
 /// Whether lax mode applies the method to each element of an array, instead of to the array itself.
 pub(super) fn unwraps(method: Method) -> bool {
@@ -91,10 +91,10 @@ impl Evaluator<'_> {
             (Method::Abs, Item::Json(Json::Number(digits))) => {
                 Json::Number(digits.trim_start_matches('-').to_owned())
             }
-            (_, Item::Json(Json::Number(digits))) => Decimal::parse(digits)
-                .map_err(Stop::Error)?
-                .whole(method == Method::Ceiling)
-                .into_json(),
+            (Method::Ceiling, Item::Json(Json::Number(digits))) => {
+                json_number(ceiling(&parse_number(digits)?))?
+            }
+            (_, Item::Json(Json::Number(digits))) => json_number(floor(&parse_number(digits)?))?,
             _ => return only(SqlState::NonNumericJsonItem, "a numeric value"),
         };
         next(Item::Json(&value))

@@ -475,8 +475,8 @@ impl Parser<'_> {
             'y' => return Ok(Node::Assertion(Assertion::WordBoundary)),
             'Y' => return Ok(Node::Assertion(Assertion::NotWordBoundary)),
             'a' => 0x07,
-            // A backspace and a backslash in PostgreSQL. In most dialects, and in policies that an earlier release has
-            // stored, they are word boundaries, so either reading would silently change what a pattern matches.
+            // A backspace and a backslash in PostgreSQL. In most dialects they are word boundaries, so either
+            // reading would silently change what a pattern matches.
             'b' | 'B' => {
                 return Err(Failure::unsupported(format!("the escape \\{c} in a regular expression"))
                     .with_hint(r"Write \y for a word boundary, \Y for its opposite, \u0008 for a backspace or \\ for a backslash."));

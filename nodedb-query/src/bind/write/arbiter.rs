@@ -59,15 +59,6 @@ impl Binder<'_> {
             let element = |at: &usize| {
                 let mut computed = scan.computed.iter();
                 let held = computed.find(|(id, _)| *id == scan.columns[*at]);
-                let held = held.map(|(id, held)| match held {
-                    // Earlier versions gave the hidden column of a numeric expression 38 digits.
-                    Expr::Cast {
-                        operand,
-                        to: nodedb_types::DataType::Numeric(Some((38, _))),
-                        explicit: false,
-                    } => (id, &**operand),
-                    other => (id, other),
-                });
                 match held {
                     None => column(at),
                     Some((_, held)) => match partial(held).filter(|_| index.condition.is_some()) {
