@@ -134,7 +134,9 @@ impl Drop for Permit {
 
 /// Returns the error detail for exceeding a limit that is divided into fair shares.
 pub fn exceeded(capacity: usize) -> String {
-    format!("At most {capacity} are allowed at a time, and one role gets only its share of them.")
+    format!(
+        "At most {capacity} are allowed at a time, and each role is limited to a share of them."
+    )
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use crate::exit::Exit;
 pub struct Backup {
     /// Where the backup goes: a new directory, or one with an earlier backup of the same node
     directory: PathBuf,
-    /// The server; it runs on this machine
+    /// The server, which must run on this machine
     #[arg(long, default_value = crate::URL)]
     pub url: String,
 }
@@ -29,7 +29,7 @@ pub struct Restore {
     /// The data directory to make: a new or an empty one
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// The last moment that counts, such as 2026-12-24T18:00:00Z, or a commit timestamp; otherwise
+    /// The point in time to restore to, such as 2026-12-24T18:00:00Z, or a commit timestamp; otherwise
     /// all that the backup holds
     #[arg(long, value_name = "TIMESTAMP")]
     to: Option<String>,
@@ -60,13 +60,13 @@ pub async fn make(client: &Client, backup: &Backup) -> Result<Exit> {
         Value::Int8(all),
     ] = rows.first().map(Row::values).unwrap_or_default()
     else {
-        bail!("the server has another version");
+        bail!("the server runs a different version");
     };
     let mut moment = String::new();
     format_timestamptz(*until, &mut moment);
     writeln!(
         std::io::stdout(),
-        "backed up to commit {commit} at {moment}: {copied} bytes copied, {all} in all"
+        "backed up to commit {commit} at {moment}: {copied} bytes copied, {all} in total"
     )?;
     Ok(Exit::Good)
 }
@@ -100,10 +100,7 @@ pub fn check(check: &Check) -> Result<Exit> {
     let (files, bytes) = (found.files, found.bytes);
     match found.problems.len() {
         0 => {
-            writeln!(
-                out,
-                "{files} files, {bytes} bytes: all as they were written"
-            )?;
+            writeln!(out, "{files} files, {bytes} bytes: no problems found")?;
             Ok(Exit::Good)
         }
         problems => {

@@ -17,7 +17,7 @@ use crate::login;
 
 #[derive(Args)]
 pub struct Cluster {
-    /// The data directory of a node. Reading it is the right to manage the cluster
+    /// The data directory of a node. Anyone who can read it can manage the cluster
     #[arg(long, global = true, value_name = "DIR", default_value = crate::DATA_DIR, env = "NODEDB_DATA_DIR")]
     data_dir: PathBuf,
     #[command(subcommand)]
@@ -38,21 +38,21 @@ enum Action {
     Token,
     /// Show the nodes, as the running node of this data directory knows them
     Status,
-    /// Remove a node for good
+    /// Remove a node permanently
     Remove {
-        /// Its number
+        /// The node's number
         node: u64,
     },
-    /// Let another node lead
+    /// Transfer leadership to another node
     Transfer {
-        /// Its number; without one, the most suitable
+        /// The new leader's number; by default the most suitable node
         node: Option<u64>,
     },
     /// Set the superuser's password, also if it is forgotten
     Passwd,
-    /// After a majority is lost for good: make this stopped node the only one of a new cluster
+    /// After a majority is permanently lost: make this stopped node the only node of a new cluster
     Recover {
-        /// Accept that commits which only the lost nodes had are lost
+        /// Accept the loss of commits that only the lost nodes had
         #[arg(long, required = true)]
         accept_data_loss: bool,
     },

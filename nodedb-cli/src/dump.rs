@@ -59,10 +59,10 @@ pub struct Dump {
     /// btree, change streams, property graphs
     #[arg(long)]
     postgres: bool,
-    /// Leave out who owns what
+    /// Leave out the owners of objects
     #[arg(long)]
     no_owner: bool,
-    /// Leave out who may do what: GRANT, REVOKE and ALTER DEFAULT PRIVILEGES
+    /// Leave out privileges: GRANT, REVOKE and ALTER DEFAULT PRIVILEGES
     #[arg(long)]
     no_privileges: bool,
 }
@@ -70,7 +70,7 @@ pub struct Dump {
 /// Connects over PostgreSQL's protocol.
 pub async fn connect(url: &str) -> Result<Client> {
     if url.starts_with("ndb") {
-        bail!("this command speaks PostgreSQL's protocol: postgres://user@host:port/nodedb");
+        bail!("this command needs a PostgreSQL URL: postgres://user@host:port/nodedb");
     }
     let (config, server) = configured(url, 6432)?;
     let connected = config.connect(NoTls).await;
@@ -84,7 +84,7 @@ pub async fn connect(url: &str) -> Result<Client> {
 
 /// Parses a URL into connection settings, and adds the user's stored password. Also returns the server's `host:port`.
 pub fn configured(url: &str, usual_port: u16) -> Result<(Config, String)> {
-    let mut config: Config = url.parse().context("this is no address of a server")?;
+    let mut config: Config = url.parse().context("invalid server address")?;
     let host = match config.get_hosts().first() {
         Some(Host::Tcp(host)) => host.clone(),
         _ => "localhost".to_owned(),
@@ -133,7 +133,7 @@ pub async fn run(dump: &Dump) -> Result<Exit> {
     if !matches!(exit, Exit::Good) && path.exists() {
         name = path.with_added_extension("incomplete");
         eprintln!(
-            "{} is kept; this dump is {}",
+            "{} was not overwritten; this dump was written to {}",
             path.display(),
             name.display()
         );
@@ -224,7 +224,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     for name in &schema.sequences {
         let position = ask(client, &format!("SELECT last_value, is_called FROM {name}")).await?;
         let [position] = &position[..] else {
-            bail!("the sequence {name} has gone meanwhile");
+            bail!("the sequence {name} was dropped during the dump");
         };
         let (name, last) = (literal(name), position.text(0));
         writeln!(
@@ -240,7 +240,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     out.append(&events.retention)?;
     out.append(&schema.retention)?;
     if Schema::read(client, dump).await? != schema {
-        bail!("the schema has changed while it was dumped\n  run it again");
+        bail!("the schema changed during the dump\n  run ndb dump again");
     }
     writeln!(out)?;
     out.comment("end of the dump")?;

@@ -41,7 +41,7 @@ impl Embedded {
         let node = Node::open_with(&config, Some(Arc::new(LocalFiles))).map_err(|failure| {
             match failure.code() {
             SqlState::ObjectInUse => failure.with_hint(
-                "If that is a server, connect to it with ndb sql, or ndb import --url ndb://127.0.0.1:6433.",
+                "If a server is using the directory, connect with ndb sql, or with ndb import --url ndb://127.0.0.1:6433.",
             ),
             _ => failure,
         }

@@ -86,7 +86,9 @@ pub fn known(user: &str, server: &str) -> Option<String> {
         let mode = std::fs::metadata(&file).ok()?.permissions().mode();
         if mode & 0o077 != 0 {
             let shown = file.display();
-            eprintln!("ndb: {shown} is not used: others may read it; chmod 600 changes that");
+            eprintln!(
+                "ndb: {shown} is ignored because other users can access it; run chmod 600 on it"
+            );
             return None;
         }
         kept(&std::fs::read_to_string(file).ok()?, user, server)
@@ -136,7 +138,7 @@ pub async fn connect(url: &str) -> Result<Client, Failure> {
             Client::connect_exclusive(&with_password(&place, &password)).await
         }
         Err(failure) if failure.code() == SqlState::InvalidPassword => Err(failure.with_hint(
-            "Give the password in PGPASSWORD, in ~/.pgpass, or as ndb://user:password@host.",
+            "Set the password in PGPASSWORD, in ~/.pgpass, or in the URL: ndb://user:password@host.",
         )),
         connected => connected,
     }
@@ -144,7 +146,7 @@ pub async fn connect(url: &str) -> Result<Client, Failure> {
 
 #[derive(Args)]
 pub struct Passwd {
-    /// Whose password; without it that of the superuser
+    /// The user whose password is set; by default the superuser
     #[arg(default_value = OWNER)]
     user: String,
     /// The server

@@ -77,11 +77,11 @@ enum Command {
     Sql(Sql),
     /// Load a CSV, TSV, NDJSON, Parquet or .npy file into a collection, or copy a SQLite or PostgreSQL database
     Import(Import),
-    /// Back up a server while it works
+    /// Back up a running server
     Backup(backup::Backup),
-    /// Make a data directory of a backup, as it was at any moment that the backup reaches
+    /// Restore a backup into a new data directory, at any point in time that it covers
     Restore(backup::Restore),
-    /// Read every byte of a backup or of a stopped data directory, and say what is wrong
+    /// Verify a backup or the data directory of a stopped server, and list the problems
     Check(backup::Check),
     /// Write the schema and all rows as SQL, which psql reads, too
     Dump(dump::Dump),
@@ -107,13 +107,13 @@ enum Command {
 
 #[derive(Args)]
 struct Statements {
-    /// Run this text and exit, several one after the other; otherwise standard input or a prompt
+    /// Run this text and exit; may be repeated. Without it, statements come from standard input or a prompt
     #[arg(short, long = "command", value_name = "SQL")]
     commands: Vec<String>,
     /// Run the statements of a file and exit; - is standard input
     #[arg(short, long, value_name = "FILE", conflicts_with = "commands")]
     file: Option<PathBuf>,
-    /// How results look
+    /// The output format
     #[arg(long, value_enum, default_value = "table")]
     format: Format,
 }
@@ -133,10 +133,10 @@ struct Import {
     /// A .csv, .tsv, .ndjson, .jsonl, .parquet or .npy file, text also as .zst; - is standard input.
     /// Or a whole database: a SQLite file, or postgres://user@host/name
     file: PathBuf,
-    /// What the file holds, whatever its name ends with
+    /// The file's format; by default its extension decides
     #[arg(long, value_enum)]
     format: Option<FileFormat>,
-    /// The collection for a file of rows; it exists already
+    /// The existing collection that receives the rows of a file
     #[arg(long)]
     into: Option<String>,
     /// The server, as postgres://… for a whole database; without it an embedded node in ./ndb-data
@@ -278,11 +278,13 @@ fn check_is_command(word: &str) -> Result<()> {
     let hint = match similar(word, commands.iter().copied()) {
         Some(near) => format!("did you mean \"{near}\"?"),
         None => format!(
-            "commands are {}; statements are run by ndb sql -c or ndb -c",
+            "the commands are {}; to run SQL, use ndb sql -c or ndb -c",
             commands.join(", ")
         ),
     };
-    bail!("no command \"{word}\"\n  {hint}\n  a new data directory is written ./{word}");
+    bail!(
+        "no command \"{word}\"\n  {hint}\n  to create a data directory with this name, write it as ./{word}"
+    );
 }
 
 /// Tells of arguments that mean nothing.
@@ -308,7 +310,7 @@ async fn import_file(import: Import) -> Result<Exit> {
         (None, true) => {
             return transfer::run(&import.file, import.url.as_deref(), Path::new(DATA_DIR)).await;
         }
-        (Some(_), true) => wrong_import("a database is imported whole, without --into"),
+        (Some(_), true) => wrong_import("--into cannot be used when importing a whole database"),
         (None, false) => wrong_import(
             "--into is required, unless the source is a SQLite file or a postgres:// URL",
         ),

@@ -97,7 +97,7 @@ async fn log_in(
                 true => Ok(()),
                 false => Err(Failure::new(
                     SqlState::InvalidAuthorization,
-                    "the server does not know the password of the user",
+                    "the server could not prove that it knows the user's password",
                 )),
             };
         }

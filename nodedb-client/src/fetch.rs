@@ -120,7 +120,7 @@ impl Tree {
         let value = take_named(&mut self.cells, column, "column")?;
         T::from_value(value).ok_or_else(|| {
             let wanted = std::any::type_name::<T>();
-            let message = format!("the value of \"{column}\" is no {wanted}");
+            let message = format!("the value of \"{column}\" cannot be converted to {wanted}");
             Failure::new(SqlState::DatatypeMismatch, message)
         })
     }

@@ -43,7 +43,7 @@ pub struct Live {
 fn malformed() -> Failure {
     Failure::new(
         SqlState::ProtocolViolation,
-        "the answer is not that of a live query",
+        "the statement is not a live query",
     )
     .with_hint("Begin the statement with LIVE SELECT.")
 }

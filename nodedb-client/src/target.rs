@@ -103,7 +103,7 @@ impl Target {
                 return self.not_native();
             }
             Some(TlsError::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-                "Give the certificate of the server or of its authority with ndbs://HOST:PORT?ca=FILE."
+                "Specify the certificate of the server or of its certificate authority with ndbs://HOST:PORT?ca=FILE."
             }
             Some(TlsError::InvalidMessage(_)) => "Without TLS the address is ndb://HOST:PORT.",
             _ => return self.unreachable(error),
@@ -179,7 +179,7 @@ fn system_roots() -> Result<RootCertStore> {
             SqlState::IoError,
             "no trusted root certificates found on this system",
         )
-        .with_hint("Give the server's certificate with ndbs://HOST:PORT?ca=FILE.");
+        .with_hint("Specify the server's certificate with ndbs://HOST:PORT?ca=FILE.");
         return Err(match why {
             Some(why) => failure.with_detail(why),
             None => failure,

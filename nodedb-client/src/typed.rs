@@ -90,7 +90,10 @@ impl Cells<'_> {
     pub fn take<T: Field>(&mut self) -> Result<T> {
         let (name, value) = self.0.next().unwrap_or((&"", &Value::Null));
         T::decode(value.clone()).ok_or_else(|| {
-            let message = format!("the value of {name} is no {}", std::any::type_name::<T>());
+            let message = format!(
+                "the value of {name} cannot be converted to {}",
+                std::any::type_name::<T>()
+            );
             Failure::new(SqlState::DatatypeMismatch, message)
         })
     }

@@ -36,8 +36,13 @@ fn refused(message: impl Into<String>) -> Failure {
 
 fn identity(data_dir: &Path) -> Result<Identity> {
     if !is_member(data_dir) {
-        let message = format!("{} belongs to no cluster", data_dir.display());
-        return Err(refused(message).with_hint("Give the node's folder with --data-dir."));
+        let message = format!(
+            "{} is not the data directory of a cluster node",
+            data_dir.display()
+        );
+        return Err(
+            refused(message).with_hint("Specify the node's data directory with --data-dir.")
+        );
     }
     Identity::read(&data_dir.join(FOLDER)).map_err(|error| failure(&error))
 }
@@ -59,7 +64,7 @@ pub fn check_token(data_dir: &Path, token: &str) -> Result<()> {
         return Ok(());
     }
     let message = format!(
-        "{} belongs to another cluster than the join token",
+        "{} belongs to a different cluster than the join token",
         data_dir.display()
     );
     Err(refused(message).with_hint("Join with an empty data directory, or start without --join."))
@@ -92,8 +97,8 @@ fn alone(node: NodeId) -> Membership<NodeId, BasicNode> {
 /// already belongs to a cluster.
 pub fn init(data_dir: &Path) -> Result<String> {
     if is_member(data_dir) {
-        let message = format!("{} belongs to a cluster already", data_dir.display());
-        return Err(refused(message).with_hint("ndb cluster token prints its join token."));
+        let message = format!("{} already belongs to a cluster", data_dir.display());
+        return Err(refused(message).with_hint("Run ndb cluster token to print its join token."));
     }
     let create = || {
         let dir = new_folder(data_dir)?;
@@ -200,7 +205,7 @@ async fn until_answered<F: Future<Output = io::Result<Response>>>(
 pub fn join(data_dir: &Path, address: &str, token: &str, own_address: &str) -> Result<()> {
     let token = Token::parse(token).ok_or_else(|| {
         Failure::new(SqlState::InvalidParameterValue, "the join token is invalid")
-            .with_hint("ndb cluster token prints it on any node of the cluster.")
+            .with_hint("Run ndb cluster token on any node of the cluster to print the token.")
     })?;
     let token = &token;
     let ask = |node, address: String| async move {
@@ -211,7 +216,7 @@ pub fn join(data_dir: &Path, address: &str, token: &str, own_address: &str) -> R
         // The node that was named as the leader may be gone.
         let authority: Vec<u8> = within(wire::CONNECT_MAX, fetch).await?;
         let Some(connector) = token.connector(&authority) else {
-            let why = format!("the join token is not that of the cluster at {address}");
+            let why = format!("the join token does not match the cluster at {address}");
             return Ok(Response::Refused(why));
         };
         let hello = Hello::Join {
@@ -283,6 +288,6 @@ pub fn transfer(data_dir: &Path, to: Option<NodeId>) -> Result<NodeId> {
             _ => std::thread::sleep(PAUSE),
         }
     }
-    let message = "the lead was not transferred";
+    let message = "leadership was not transferred";
     Err(Failure::new(SqlState::CannotConnectNow, message))
 }

@@ -92,7 +92,7 @@ pub async fn greet(shared: &Shared, socket: TcpStream) -> io::Result<(Stream, He
             .and_then(<[_]>::first);
         if node == 0 || !certificate.is_some_and(|shown| shared.identity.is_of(shown, node)) {
             return Err(invalid(format!(
-                "its certificate is not that of node {node}"
+                "the peer's certificate does not belong to node {node}"
             )));
         }
     }

@@ -88,7 +88,7 @@ impl Staging {
             self.sync_file()?;
             let mut parts = Path::new(&name).components();
             if !parts.all(|part| matches!(part, Component::Normal(_))) {
-                return Err(invalid(format!("a snapshot has the file {name}")));
+                return Err(invalid(format!("invalid file name in a snapshot: {name}")));
             }
             let path = incoming(&self.data_dir).join(&name);
             fs::create_dir_all(path.parent().expect("it is in the folder"))?;

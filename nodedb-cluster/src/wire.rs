@@ -192,14 +192,17 @@ pub async fn read_purpose(socket: &mut TcpStream) -> io::Result<Purpose> {
     socket.read_exact(&mut preamble).await?;
     let number = |at: usize| u16::from_le_bytes([preamble[at], preamble[at + 1]]);
     if preamble[..4] != MAGIC {
-        return Err(invalid("it is no node of a cluster"));
+        return Err(invalid("the peer is not a cluster node"));
     }
     if (number(4), number(6)) != (VERSION, GROUP) {
-        return Err(invalid(format!("it speaks version {}", number(4))));
+        return Err(invalid(format!(
+            "the peer uses unsupported protocol version {}",
+            number(4)
+        )));
     }
     let purposes = [Purpose::Authority, Purpose::Requests, Purpose::Relay];
     let purpose = purposes.into_iter().find(|p| *p as u8 == preamble[8]);
-    purpose.ok_or_else(|| invalid("it asks for something unknown"))
+    purpose.ok_or_else(|| invalid("the peer requested an unknown connection type"))
 }
 
 /// Opens a connection to the node with this name, and greets it.
@@ -255,8 +258,8 @@ impl Response {
         io::Error::other(match self {
             Response::Refused(why) => why,
             Response::Removed => "this node was removed from the cluster".to_owned(),
-            Response::Retry(_) => "the node does not lead".to_owned(),
-            _ => "the node has answered another request".to_owned(),
+            Response::Retry(_) => "the node is not the leader".to_owned(),
+            _ => "the node sent an unexpected response".to_owned(),
         })
     }
 }

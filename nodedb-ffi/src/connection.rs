@@ -80,7 +80,7 @@ impl Connection {
         }
         if location.is_empty() || location == ":memory:" {
             return Err(Failure::unsupported("a database without a data directory")
-                .with_hint("Give the path of a temporary folder."));
+                .with_hint("Specify the path of a temporary directory."));
         }
         on_own_thread(|| {
             let mut lease = Lease::new()?;

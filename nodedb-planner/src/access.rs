@@ -713,9 +713,9 @@ pub(crate) fn extra_rank(scan: &Scan, extra: &Extra) -> Result<Option<IndexRank>
     };
     if scan.is_fenced {
         let what = match scan.collection.history_columns() {
-            None => "the score of a text search under a row policy that needs more than the row",
+            None => "scoring a text search under a row policy with a subquery or a function call",
             Some(_) => {
-                "the score of a text search under a system time or a row policy with a subquery or a call"
+                "scoring a text search with FOR SYSTEM_TIME, or under a row policy with a subquery or a function call"
             }
         };
         return Err(Failure::unsupported(what));

@@ -69,7 +69,7 @@ impl Buffers {
             .is_none()
         {
             return Err(Failure::new(SqlState::OutOfMemory, "out of memory")
-                .with_detail("Large messages of connections have used up their memory.")
+                .with_detail("The memory for large client messages is exhausted.")
                 .with_hint("Try again later, or start the server with more --memory."));
         }
         let buffers = self.clone();

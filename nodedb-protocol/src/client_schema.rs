@@ -124,7 +124,7 @@ impl Table {
             Some(column) => format!("column \"{column}\" of {relation}"),
             None => relation,
         };
-        let message = format!("the client's schema does not fit: {subject} {what}");
+        let message = format!("the client's schema does not match the database: {subject} {what}");
         Failure::new(SqlState::SchemaMismatch, message)
             .with_hint("Run ndb generate again.")
             .with_object(Object {

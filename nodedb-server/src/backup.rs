@@ -71,7 +71,7 @@ impl Backup for Running {
             tracing::warn!(
                 after = after.0,
                 before = before.0,
-                "the backup is a full one, and the moments since the previous one cannot be restored"
+                "this is a full backup; points in time between the previous backup and this one cannot be restored"
             );
         }
         Ok(report)
@@ -89,7 +89,7 @@ fn open_target(target: &Path, data_dir: &Path) -> Result<(PathBuf, File)> {
     let is_plain = !target.components().any(|part| part == Component::ParentDir);
     if !target.is_absolute() || !is_plain {
         let message = format!("\"{shown}\" is not an absolute path");
-        return Err(refused(message).with_hint("Give the whole path, without \"..\"."));
+        return Err(refused(message).with_hint("Specify an absolute path without \"..\"."));
     }
     let failed = |e: &std::io::Error| data_dir::io("cannot use", target, e);
     // What exists of the path may lead somewhere else by a link.
@@ -105,7 +105,7 @@ fn open_target(target: &Path, data_dir: &Path) -> Result<(PathBuf, File)> {
     let own = fs::canonicalize(data_dir).map_err(|e| failed(&e))?;
     if resolved.starts_with(&own) {
         let message = format!("\"{shown}\" is inside the data directory");
-        return Err(refused(message).with_hint("Give a directory on another disk."));
+        return Err(refused(message).with_hint("Specify a directory on another disk."));
     }
     let mut make = fs::DirBuilder::new();
     let made = make.mode(0o700).recursive(true).create(&resolved);

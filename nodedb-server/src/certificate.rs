@@ -97,7 +97,7 @@ impl Certificate {
             self.tls.replace(new, key, authorities)
         };
         match self.files.read(replace) {
-            Ok(()) => self.log("the TLS certificate has been read again"),
+            Ok(()) => self.log("the TLS certificate was reloaded"),
             Err(failure) => {
                 let detail = failure.detail();
                 tracing::error!(detail, "the old TLS certificate stays in use: {failure}");

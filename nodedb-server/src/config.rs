@@ -142,7 +142,7 @@ pub struct ClusterSettings {
 pub static SETTINGS: &[Setting] = &[
     Setting {
         name: "data_dir",
-        help: "folder of the database; made when it does not exist",
+        help: "data directory; created if it does not exist",
         default: "./ndb-data",
         set: |c, v| {
             c.data_dir = PathBuf::from(v);
@@ -151,7 +151,7 @@ pub static SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "shards",
-        help: "shards of a new data directory, a power of two from 4 to 256, fixed for its life",
+        help: "shards of a new data directory, a power of two from 4 to 256; cannot be changed later",
         default: "the next power of two of the processors",
         set: |c, v| {
             let shards: u16 = number(v)?;
@@ -245,14 +245,14 @@ pub static SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "raft_log",
-        help: "Raft log that is kept for a node that is away; after more, it copies a snapshot",
+        help: "Raft log to keep for an offline node; a node further behind copies a snapshot",
         default: "512MB",
         set: |c, v| bytes(v).map(|bytes| c.cluster.raft_log = bytes),
     },
     Setting {
         name: "tls_cert",
         help: "PEM file with the certificate for TLS; SIGHUP reads it again",
-        default: "the server makes one",
+        default: "a self-signed certificate",
         set: |c, v| {
             c.tls_cert = Some(PathBuf::from(v));
             Ok(())
@@ -261,7 +261,7 @@ pub static SETTINGS: &[Setting] = &[
     Setting {
         name: "tls_key",
         help: "PEM file with the key of the certificate for TLS",
-        default: "the server makes one",
+        default: "a self-signed certificate",
         set: |c, v| {
             c.tls_key = Some(PathBuf::from(v));
             Ok(())
@@ -306,7 +306,7 @@ pub static SETTINGS: &[Setting] = &[
     Setting {
         name: "memory",
         help: "memory for statements, rows, keys and indexes, such as 512MB or 4GB",
-        default: "half of the machine's",
+        default: "half of the machine's memory",
         set: |c, v| {
             c.memory = Some(bytes(v)?);
             Ok(())
@@ -323,7 +323,7 @@ pub static SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "checkpoint_log",
-        help: "log of a core after which its shards are checkpointed, such as 256MB",
+        help: "WAL size per core that triggers a checkpoint, such as 256MB",
         default: "64MB, or less when replaying it would take long",
         set: |c, v| {
             let log = bytes(v)?;
@@ -661,8 +661,9 @@ impl Config {
                 .with_hint("Set both, or set neither to use a self-signed certificate."));
         }
         if self.cluster.join.is_some() && self.cluster.join_token.is_none() {
-            return Err(bad("join needs a join_token".to_owned())
-                .with_hint("ndb cluster token prints it on any node of the cluster."));
+            return Err(bad("join needs a join_token".to_owned()).with_hint(
+                "Run ndb cluster token on any node of the cluster to print the token.",
+            ));
         }
         Ok(())
     }

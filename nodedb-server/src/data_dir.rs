@@ -199,9 +199,9 @@ pub(crate) fn open_empty(path: &Path) -> Result<File> {
     if path.join("manifest").exists() || path.join("wal").exists() {
         return Err(Failure::new(
             SqlState::ObjectNotInPrerequisiteState,
-            format!("{} is a data directory already", path.display()),
+            format!("{} is already a data directory", path.display()),
         )
-        .with_hint("Give a new folder."));
+        .with_hint("Specify a new directory."));
     }
     lock(path)
 }
@@ -264,7 +264,7 @@ fn refuse_foreign(path: &Path) -> Result<()> {
         let entry = entry.map_err(|e| io("cannot read", path, &e))?;
         if !own.iter().any(|name| entry.file_name() == *name) {
             return Err(refused("is neither a data directory nor empty")
-                .with_hint("Give a new folder, or one that ndb has created."));
+                .with_hint("Specify a new directory, or one that ndb has created."));
         }
     }
     Ok(())
@@ -294,7 +294,7 @@ fn take_lock(dir: &Path) -> Result<File> {
             SqlState::ObjectInUse,
             format!("{} is open in {holder}", dir.display()),
         )
-        .with_hint("Stop that process, or give another --data-dir."));
+        .with_hint("Stop that process, or specify another --data-dir."));
     }
     // Over the old name, whose block there is already: a full disk must not keep a start away, not
     // even where there is no room for the name.
@@ -406,7 +406,7 @@ pub fn refuse_url(place: &Path) -> Result<()> {
         {
             // The rest of a URL may hold a password.
             Err(Failure::unsupported(format!("a URL ({scheme}://) in place of a directory"))
-                .with_hint("Give a directory of this machine. Copy backups from and to other storage with its own tools."))
+                .with_hint("Specify a local directory. To use other storage, copy the backup with that storage's own tools."))
         }
         _ => Ok(()),
     }

@@ -144,7 +144,7 @@ impl Drop for Node {
 
 impl Running {
     fn stop(self) -> Result<(), Failure> {
-        tracing::info!("the server stops");
+        tracing::info!("the server is stopping");
         let end = match self {
             Running::Alone(planes) => planes.stop(),
             Running::Member(member) => member.stop(),

@@ -22,7 +22,7 @@ pub fn count() -> u16 {
 /// cannot run a data plane core.
 pub fn unused(processors: u16, shards: u16) -> Option<String> {
     (processors > shards)
-        .then(|| format!("only {shards} of {processors} processors run cores, one for each shard"))
+        .then(|| format!("only {shards} of {processors} processors are used for the data plane, one for each shard"))
 }
 
 /// The advice that accompanies the warning about [`unused`] processors.

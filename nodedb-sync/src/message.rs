@@ -95,7 +95,7 @@ impl Change {
         match self.time_us > now_us.saturating_add(CLOCK_AHEAD_US_MAX) {
             true => Err(Error::new(
                 "22008",
-                "the time of the change is too far ahead of the server's clock",
+                "the timestamp of the change is too far ahead of the server's clock",
             )),
             false => Ok(()),
         }
@@ -135,7 +135,7 @@ impl PushRequest {
         for change in &self.changes {
             if change.number <= last || change.number > NUMBER_MAX {
                 return Err(Error::invalid(
-                    "the numbers of changes must ascend, from 1 to below 2^53",
+                    "change numbers must be ascending, at least 1 and less than 2^53",
                 ));
             }
             last = change.number;

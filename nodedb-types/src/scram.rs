@@ -182,7 +182,7 @@ impl Exchange {
             ("n", _) | ("y", None) => &[][..],
             ("p=tls-server-end-point", Some(certificate)) => certificate,
             ("y", Some(_)) => {
-                let message = "the client was told that the server has no channel binding";
+                let message = "SCRAM channel binding negotiation failed";
                 return Err(
                     Failure::new(SqlState::InvalidAuthorization, message).with_detail(
                         "An attacker may have changed the mechanisms that the server offers.",

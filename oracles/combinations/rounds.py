@@ -24,7 +24,7 @@ CORES = [2, 1, 3, 4]
 REFUSALS = [
     ("0A000", ""),
     ("25001", "(CREATE|DROP) CHANGE"),
-    ("2BP01", "would lose its meaning"),
+    ("2BP01", "would become invalid"),
     ("55006", "pending trigger events"),
     ("42703", "the time column"),
     ("42701", "appears twice in foreign key"),

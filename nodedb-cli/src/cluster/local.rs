@@ -23,7 +23,7 @@ pub struct Options {
     /// Nodes to run
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     pub nodes: u8,
-    /// Folder for their data and logs; a cluster that is there is started again
+    /// Folder for their data and logs; an existing cluster in it is restarted
     #[arg(long, value_name = "DIR", default_value = "ndb-cluster")]
     pub dir: PathBuf,
     /// More arguments of ndb serve for each node, after --

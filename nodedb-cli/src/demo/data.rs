@@ -101,8 +101,7 @@ async fn claim(client: &Client) -> Result<()> {
     for (kind, query) in [("role", FOREIGN_ROLES), ("table", FOREIGN_TABLES)] {
         if let Some(found) = super::ask(client, query, &[]).await?.first() {
             bail!(
-                "the data directory is not the demo's: it has the {kind} \"{}\"\n  \
-                 name a new folder with --data-dir",
+                "the data directory does not belong to the demo: it contains the {kind} \"{}\"\n  specify a new directory with --data-dir",
                 super::first_text(found)
             );
         }

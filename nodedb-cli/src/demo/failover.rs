@@ -31,7 +31,9 @@ pub async fn run(dir: &Path, full: Option<&Path>, check: bool) -> Result<()> {
     let leader = known.iter().find(|node| node.role == "leader");
     let leader = leader.context("the cluster has no leader")?.id.to_string();
     let process = nodes.iter_mut().find(|node| node.get("node") == leader);
-    process.context("the leader is not of this demo")?.kill()?;
+    process
+        .context("the leader is not a node of this demo")?
+        .kill()?;
     writeln!(out, "Node {leader} was the leader, and is now killed.")?;
     let killed = Instant::now();
     // The first request reports the lost connection, and the next one connects to another node.
@@ -43,7 +45,7 @@ pub async fn run(dir: &Path, full: Option<&Path>, check: bool) -> Result<()> {
     };
     let seconds = killed.elapsed().as_secs_f64();
     let is_same = (before.iter().map(|row| row.values())).eq(after.iter().map(|row| row.values()));
-    ensure!(is_same, "the new leader gives another answer");
+    ensure!(is_same, "the new leader returned a different answer");
     let leader = ask(
         &client,
         "SELECT id::text FROM pg_catalog.ndb_nodes WHERE role = 'leader'",

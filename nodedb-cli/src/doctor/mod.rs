@@ -216,7 +216,7 @@ fn file_system(config: &Config) -> io::Result<Finding> {
             let advice = "Put --data-dir on a local disk, such as ext4 or XFS, or on a volume.";
             finding(Level::Warning, format!("{dir} is on {what}"), advice)
         }
-        None => good(format!("no known problem with that of {dir}")),
+        None => good(format!("no known problem with the file system of {dir}")),
     }
 }
 
@@ -237,7 +237,7 @@ fn sync_time(config: &Config) -> io::Result<Finding> {
     let mut times = match measure_syncs(folder) {
         Ok(times) => times,
         Err(error) => {
-            let advice = "Run this as the server's user, or give another --data-dir.";
+            let advice = "Run this command as the server's user, or specify another --data-dir.";
             return finding(
                 Level::Error,
                 format!("cannot write in {}: {error}", folder.display()),

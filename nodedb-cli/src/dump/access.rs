@@ -252,7 +252,8 @@ fn named(grants: &[Grant], owner: &str) -> Vec<AclItem> {
 }
 
 fn read(text: &str) -> Result<Vec<AclItem>> {
-    acl::read(text).with_context(|| format!("the server gives privileges as {text:?}"))
+    acl::read(text)
+        .with_context(|| format!("the server returned privileges in an unknown format: {text:?}"))
 }
 
 /// Grants to write, each behind the one that gives its grantor the right to it.

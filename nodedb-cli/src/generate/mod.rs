@@ -212,7 +212,7 @@ fn chosen(mut tables: Vec<Table>, names: &[String]) -> Result<Vec<Table>> {
 
 pub async fn run(wanted: &Generate) -> Result<Exit> {
     let tables = match &wanted.data_dir {
-        Some(dir) if !dir.is_dir() => bail!("{} is no data directory", dir.display()),
+        Some(dir) if !dir.is_dir() => bail!("{} is not a data directory", dir.display()),
         Some(dir) => {
             let node = Embedded::open(dir).await?;
             let tables = describe(node.client()).await;

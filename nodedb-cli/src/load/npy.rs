@@ -54,7 +54,7 @@ impl Header {
         let length_bytes = match start.strip_prefix(MAGIC) {
             Some([1, _]) => 2,
             Some([2 | 3, _]) => 4,
-            _ => bail!("it does not begin like a .npy file of version 1, 2 or 3"),
+            _ => bail!("the file is not a .npy file of version 1, 2 or 3"),
         };
         file.read_exact(&mut length[..length_bytes])?;
         let length = u64::from_le_bytes(length);

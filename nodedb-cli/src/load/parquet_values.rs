@@ -177,7 +177,7 @@ pub fn read(array: &dyn Array, row: usize, to: &DataType, nanos: Nanoseconds) ->
         (nanos, _) => {
             let to = to.name();
             let message =
-                format!("the time has {nanos} nanoseconds, and type {to} ends at microseconds");
+                format!("the time has {nanos} nanoseconds, but type {to} stores only microseconds");
             Err(Failure::new(SqlState::DatetimeOverflow, message))
         }
     }

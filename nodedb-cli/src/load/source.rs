@@ -68,7 +68,7 @@ pub async fn file(
     };
     let Some(format) = format.or(known) else {
         bail!(
-            "{}: the format is not known\n  name it: --format csv, tsv, ndjson, parquet or npy",
+            "{}: unknown file format\n  specify it with --format csv, tsv, ndjson, parquet or npy",
             match is_stdin {
                 true => "standard input".into(),
                 false => path.display().to_string(),

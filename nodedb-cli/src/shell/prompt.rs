@@ -60,7 +60,7 @@ impl Shell {
                 !["\\q", "\\quit", ".quit", ".exit", "\\?", "\\c", "\\connect"].contains(&first);
             if needs_session && self.client.is_closed() {
                 state = self.reconnect(state).await;
-                tell("Your input was not run. The key Up brings it back.");
+                tell("Your input was not run. Press the Up key to recall it.");
                 continue;
             }
             if let Err(Stop::Quit) = self.run_text(&text, None).await {

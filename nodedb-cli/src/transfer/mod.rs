@@ -199,7 +199,7 @@ async fn copy<S: Source>(mut source: S, target: &Target) -> Result<Exit> {
         if target.has(view).await? {
             let why = match has_same_rows(&source, (at, view), target).await {
                 Ok(true) => continue,
-                Ok(false) => "it has other rows here".to_owned(),
+                Ok(false) => "it returns different rows in NodeDB".to_owned(),
                 Err(error) => format!("its rows cannot be compared: {error:#}"),
             };
             report
@@ -212,10 +212,7 @@ async fn copy<S: Source>(mut source: S, target: &Target) -> Result<Exit> {
         "{complete} of {} tables are complete, with {all_rows} rows in all",
         tables.len()
     )?;
-    for (heading, lines) in [
-        ("Notes", &report.notes),
-        ("Not taken over", &report.missing),
-    ] {
+    for (heading, lines) in [("Notes", &report.notes), ("Not imported", &report.missing)] {
         if !lines.is_empty() {
             writeln!(out, "{heading}:\n  {}", lines.join("\n  "))?;
         }
@@ -263,7 +260,7 @@ async fn fill(
                 if ours == theirs {
                     continue;
                 }
-                "it computes other values here".to_owned()
+                "it computes different values in NodeDB".to_owned()
             }
         };
         column.generated = None;

@@ -70,9 +70,12 @@ impl Postgres {
     async fn steps(&self, section: &str) -> Result<Vec<Step>> {
         let rows = self.section(section).await?;
         let step = |row: &Row| Step {
-            otherwise: row
-                .field(2)
-                .map(|sql| (sql.to_owned(), "which admits no row instead")),
+            otherwise: row.field(2).map(|sql| {
+                (
+                    sql.to_owned(),
+                    "which was replaced by one that allows no rows",
+                )
+            }),
             ..Step::new(row.text(0), row.text(1))
         };
         Ok(rows.iter().map(step).collect())

@@ -286,7 +286,7 @@ async fn backups_under_load_are_restored_to_any_moment() {
             &folder.path().join("none"),
             Some(&beyond.to_string()),
         );
-        assert!(text(&done.stderr).contains("does not reach"), "{done:?}");
+        assert!(text(&done.stderr).contains("does not cover"), "{done:?}");
     }
 }
 

@@ -420,15 +420,15 @@ fn the_token_admits_an_empty_folder_and_the_folder_sets_the_password() {
         assert!(!output.status.success());
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
-    assert!(refusal(&new, &foreign).contains("not that of the cluster"));
+    assert!(refusal(&new, &foreign).contains("does not match the cluster"));
     // The secret is at the token's end.
     let at = token.len() - 5;
     let letter = if &token[at..=at] == "A" { "B" } else { "A" };
     let guessed = format!("{}{letter}{}", &token[..at], &token[at + 1..]);
     assert!(refusal(&new, &guessed).contains("the join token is wrong"));
-    assert!(refusal(&other, &token).contains("belongs to another cluster"));
+    assert!(refusal(&other, &token).contains("belongs to a different cluster"));
     std::fs::remove_dir_all(other.join("raft")).expect("it is a single node again");
-    assert!(refusal(&other, &token).contains("is a data directory already"));
+    assert!(refusal(&other, &token).contains("is already a data directory"));
 }
 
 #[tokio::test]

@@ -34,10 +34,7 @@ fn a_word_that_is_no_command_makes_no_folder() {
             &["improt", "f.csv", "--into", "t"],
             "did you mean \"import\"?",
         ),
-        (
-            &["--format", "csv", "newdata"],
-            "a new data directory is written ./newdata",
-        ),
+        (&["--format", "csv", "newdata"], "write it as ./newdata"),
         (&["SELECT 1"], "ndb -c"),
     ] {
         let done = run(arguments);
@@ -84,7 +81,10 @@ fn the_demo_refuses_a_database_with_other_tables() {
     ]);
     let done = run(&["demo", "--data-dir", "./mine"]);
     assert!(!done.status.success(), "{done:?}");
-    assert!(text(&done.stderr).contains("is not the demo's"), "{done:?}");
+    assert!(
+        text(&done.stderr).contains("does not belong to the demo"),
+        "{done:?}"
+    );
     let done = run(&["./mine", "-c", "TABLE details"]);
     assert!(text(&done.stdout).contains("kept"), "{done:?}");
     run(&["./mine", "-c", "CREATE SCHEMA ndb_demo; CREATE ROLE eve"]);

@@ -359,7 +359,7 @@ async fn sighup_reads_the_certificate_again() {
     let server = Server::launch(&mut command).expect("it serves");
     assert!(shows(&server, &first).await && !shows(&server, &second).await);
     put(&second);
-    reload(&server, &log, "the TLS certificate has been read again").await;
+    reload(&server, &log, "the TLS certificate was reloaded").await;
     assert!(shows(&server, &second).await && !shows(&server, &first).await);
     std::fs::write(&used, "no certificate").expect("is written");
     reload(&server, &log, "the old TLS certificate stays in use").await;
@@ -491,12 +491,7 @@ async fn a_client_certificate_names_its_user() {
     assert_eq!(refused.code(), SqlState::IoError, "{refused:?}");
     // SIGHUP reads the authorities again.
     std::fs::write(file("ca.pem"), second.pem()).expect("a file");
-    reload(
-        &server,
-        &file("log"),
-        "the TLS certificate has been read again",
-    )
-    .await;
+    reload(&server, &file("log"), "the TLS certificate was reloaded").await;
     let found = let_in(&server, &own, Some(&eve), "eve").await;
     assert_eq!(found.as_deref(), Some("eve"));
     assert_eq!(let_in(&server, &own, Some(&ada), "ada").await, None);

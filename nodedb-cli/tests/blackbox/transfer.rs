@@ -232,7 +232,7 @@ async fn a_restrictive_policy_that_is_not_taken_over_hides_all_rows() {
         .await
         .expect(schema);
     let (code, said) = import(&url(&from), &to);
-    assert!(code == Some(3) && said.contains("admits no row"), "{said}");
+    assert!(code == Some(3) && said.contains("allows no rows"), "{said}");
     let read =
         "CREATE ROLE clerk; GRANT SELECT ON t TO clerk; SET ROLE clerk; SELECT count(*) FROM t";
     assert_answers(&to, &[(read, "0")]).await;

@@ -231,7 +231,7 @@ async fn the_shell_knows_where_passwords_are() {
     std::fs::write(&file, line).expect("a file");
     let done = ask().output().expect("it runs");
     assert!(
-        text(&done.stderr).contains("others may read it"),
+        text(&done.stderr).contains("other users can access it"),
         "{done:?}"
     );
     let own = std::fs::Permissions::from_mode(0o600);

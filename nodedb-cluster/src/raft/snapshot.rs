@@ -236,7 +236,7 @@ async fn refuse(shared: &Shared, why: &'static str, pause: Duration) -> io::Resu
 pub async fn abandoned(shared: &Shared) -> io::Result<Response> {
     let _alone = shared.snapshots.receiving.lock().await;
     let message = format!("node {} cannot catch up: {ABANDONED}", shared.id());
-    let hint = "Free space on the leader, write less meanwhile, or use a faster network.";
+    let hint = "Free disk space on the leader, reduce the write load, or use a faster network.";
     if lock(&shared.resumable).log_id.is_some() {
         tracing::error!(hint, "{message}");
         refuse(shared, ABANDONED, ABANDONED_PAUSE).await?;

@@ -27,7 +27,7 @@ fn expiry(now: i64, valid_for: Interval, zone: &TimeZone) -> Result<i64> {
         true => Ok(until),
         false => Err(Failure::new(
             SqlState::InvalidParameterValue,
-            "a token must be valid for more than no time and at most 10 years",
+            "the validity of a token must be positive and at most 10 years",
         )),
     }
 }
@@ -61,7 +61,7 @@ pub async fn create(
     }
     if role.tokens.len() >= ACCESS_TOKENS_MAX {
         let message = format!("a role has at most {ACCESS_TOKENS_MAX} tokens");
-        let hint = "DROP TOKEN removes those that are not needed any more.";
+        let hint = "Use DROP TOKEN to remove tokens that are no longer needed.";
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message).with_hint(hint));
     }
     let created = now_us(&ddl.worker().node.clock);

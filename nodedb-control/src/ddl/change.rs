@@ -102,7 +102,7 @@ pub(super) fn missing(code: SqlState, what: &str, name: &str, if_exists: bool) -
 pub(super) fn dropped() -> Failure {
     Failure::new(
         SqlState::UndefinedTable,
-        "the collection was dropped meanwhile",
+        "the collection was dropped concurrently",
     )
 }
 

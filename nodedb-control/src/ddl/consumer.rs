@@ -50,7 +50,7 @@ pub async fn create(
     let own = tables.first().and_then(|table| owner(*table));
     if tables.len() > super::quota::room(ddl, CONSUMER_FEEDS_MAX, owners, own) {
         let message = format!(
-            "all consumers together can read at most {CONSUMER_FEEDS_MAX} tables, and one role its share of them"
+            "all consumers together can read at most {CONSUMER_FEEDS_MAX} tables, and each role is limited to a share of them"
         );
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
     }

@@ -124,7 +124,7 @@ fn is_fixed_option(name: &str, value: &str) -> Result<bool> {
         ),
         "locale_provider" => (&["libc"], "Use COLLATE for the collations of ICU."),
         "icu_locale" => (&[], "Use COLLATE for the collations of ICU."),
-        "tablespace" => (&["pgdefault"], "There is one place for data."),
+        "tablespace" => (&["pgdefault"], "Only the default tablespace exists."),
         "strategy" => (
             &["wallog", "filecopy"],
             "The strategies are wal_log and file_copy.",
@@ -344,8 +344,9 @@ async fn create(
     let shared = catalogs.shared();
     let owners = shared.all_databases().map(|known| known.access.owner);
     if super::quota::room(ddl, DATABASES_MAX, owners, new.access.owner) == 0 {
-        let message =
-            format!("a node has at most {DATABASES_MAX} databases, and one role its share of them");
+        let message = format!(
+            "a node can have at most {DATABASES_MAX} databases, and each role is limited to a share of them"
+        );
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
     }
     take_name(ddl, name, stop).await?;
@@ -353,7 +354,7 @@ async fn create(
     if catalogs.shared().role_by_id(new.access.owner).is_none() {
         return Err(Failure::new(
             SqlState::UndefinedObject,
-            "the owner of the database was dropped meanwhile",
+            "the owner of the database was dropped concurrently",
         ));
     }
     let may_copy =
@@ -439,7 +440,7 @@ async fn drop(ddl: &DdlContext, name: &str, is_forced: bool, stop: &mut Stop) ->
     if database.id != ddl.database() {
         return Err(Failure::new(
             SqlState::SerializationFailure,
-            "another database has taken the name meanwhile",
+            "another database with this name was created concurrently",
         )
         .without_retry());
     }

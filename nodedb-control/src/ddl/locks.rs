@@ -164,7 +164,7 @@ impl DdlContext {
             Some(_) => Ok(()),
             None => Err(Failure::new(
                 SqlState::UndefinedObject,
-                "the role was dropped meanwhile",
+                "the role was dropped concurrently",
             )),
         }
     }

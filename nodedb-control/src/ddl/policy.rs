@@ -74,9 +74,9 @@ impl DdlContext {
             let Some(first) = find().into_iter().next() else {
                 return Ok(Vec::new());
             };
-            let message = "cannot do this because other objects depend on it";
+            let message = "cannot change or drop the object because other objects depend on it";
             return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
-                .with_detail(format!("{first} would lose its meaning."))
+                .with_detail(format!("{first} would become invalid."))
                 .with_hint("Drop the policy first, and create it again afterwards."));
         }
         let mut notices = Vec::new();

@@ -114,7 +114,7 @@ async fn apply(ddl: &DdlContext, role: &mut Role, options: Options) -> Result<Ve
             notice("empty string is not a valid password, clearing password");
         }
         if role.password.is_none() && role.id == RoleId::OWNER {
-            notice("from now on everybody on this machine may connect as superuser");
+            notice("any user of this machine can now connect as superuser without a password");
         }
     }
     let is_on_network = ddl.worker().node.is_on_network.load(Ordering::Relaxed);
@@ -128,7 +128,7 @@ async fn apply(ddl: &DdlContext, role: &mut Role, options: Options) -> Result<Ve
         let message = format!("permission denied to alter role \"{OWNER}\"");
         return Err(
             Failure::new(SqlState::InsufficientPrivilege, message).with_detail(
-                "It stays a superuser that may log in at any time, so that somebody can help.",
+                "This role must remain a superuser that can always log in, so that access can be recovered.",
             ),
         );
     }
@@ -382,7 +382,7 @@ pub async fn drop_roles(
         if !dependents.is_empty() {
             let message =
                 format!("role \"{name}\" cannot be dropped because some objects depend on it");
-            let hint = "REASSIGN OWNED gives them to another role, DROP OWNED takes the rest back.";
+            let hint = "Use REASSIGN OWNED to transfer its objects to another role, then DROP OWNED to revoke its privileges.";
             return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
                 .with_detail(dependents.join("\n"))
                 .with_hint(hint));

@@ -355,7 +355,7 @@ fn refuse_chained_types(operations: &[Operation]) -> Result<()> {
                 .any(|read| converted.contains(&read))
             {
                 return Err(Failure::unsupported(
-                    "USING with a column whose type the same statement changes before",
+                    "USING with a column whose type was changed earlier in the same statement",
                 )
                 .with_hint("Change one column in each statement."));
             }

@@ -440,8 +440,9 @@ pub(super) fn check_others_are_listed(
         return Ok(());
     };
     let (column, stream) = (&table.columns[column].name, stream.shown_name());
-    let message =
-        format!("cannot drop column {column} because change stream {stream} shows no other");
+    let message = format!(
+        "cannot drop column {column} because it is the only column of change stream {stream}"
+    );
     Err(Failure::new(SqlState::DependentObjectsStillExist, message)
         .with_hint("Drop the change stream first."))
 }

@@ -102,7 +102,7 @@ async fn create(
             .await?;
         if let Some(other) = &table.properties.subscribed {
             let message = format!(
-                "table \"{}\" belongs to subscription \"{}\" already",
+                "table \"{}\" already belongs to subscription \"{}\"",
                 table.name, other.name
             );
             return Err(Failure::new(SqlState::DuplicateObject, message));

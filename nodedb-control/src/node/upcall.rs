@@ -62,7 +62,7 @@ fn note_space(worker: &Worker, is_full: bool) {
     let cores = &worker.node.counters.disk_full;
     if is_full {
         if cores.fetch_add(1, Ordering::Relaxed) == 0 {
-            tracing::error!("the disk is full: writes fail until there is space, reads go on");
+            tracing::error!("the disk is full: writes fail until there is space, reads still work");
         }
     } else if cores.fetch_sub(1, Ordering::Relaxed) == 1 {
         tracing::info!("disk space is available again: writes are accepted");

@@ -116,5 +116,5 @@ async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> 
         Failure::new(SqlState::InsufficientResources, message)
     })?;
     rx.await
-        .map_err(|_| Failure::internal("the thread of the backup has ended"))
+        .map_err(|_| Failure::internal("the backup thread ended unexpectedly"))
 }

@@ -305,7 +305,7 @@ async fn check_entries(
         let (rows, kept) = (rows.count, kept.count);
         problem(
             &index.name,
-            format!("the values of {rows} rows differ from {kept} entries"),
+            format!("the values of {rows} rows do not match the {kept} index entries"),
         )
     }))
 }

@@ -193,7 +193,7 @@ impl Session {
         charge.add(bytes).map_err(|_| {
             let detail = match account.used().saturating_add(bytes) > account.limit() {
                 true => format!("A session may keep {} bytes.", account.limit()),
-                false => "The memory that all sessions may keep is used up.".to_owned(),
+                false => "The memory limit for all sessions together has been reached.".to_owned(),
             };
             Failure::new(SqlState::OutOfMemory, "out of memory")
                 .with_detail(detail)

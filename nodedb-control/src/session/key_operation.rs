@@ -276,10 +276,10 @@ fn check(table: &Collection, shape: &Shape) -> Result<()> {
 
 fn other_definition(name: &RelationName) -> Failure {
     let message = format!(
-        "table {} has another definition than the server gave it",
+        "the definition of table {} was changed after the server created it",
         qualified(name)
     );
     Failure::new(SqlState::WrongObjectType, message).with_hint(
-        "Commands work without columns, constraints, policies and audits that were added.",
+        "Remove the columns, constraints, policies and audit options that were added to the table.",
     )
 }

@@ -25,7 +25,7 @@ use crate::transaction::Transaction;
 use crate::write;
 
 const HTTP_HINT: &str = "Send the statements as a list, or begin with POST /v1/transactions.";
-const NATIVE_HINT: &str = "The SDK's Client::transaction does it; psql takes the statements.";
+const NATIVE_HINT: &str = "Use Client::transaction in the SDK, or send the statements with psql.";
 
 /// The session's transaction.
 #[derive(Default)]

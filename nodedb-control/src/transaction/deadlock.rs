@@ -66,7 +66,7 @@ pub(super) async fn unless_in_cycle<T>(
                 return Err(
                     Failure::new(SqlState::DeadlockDetected, "deadlock detected")
                         .with_detail(format!(
-                            "{} transactions wait for each other's locks.",
+                            "{} transactions are waiting for each other's locks.",
                             cycle.len()
                         ))
                         .with_hint("Run the transaction again."),

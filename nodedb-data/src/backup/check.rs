@@ -120,7 +120,7 @@ async fn locate_damage(
                 at += frame.frame_bytes();
             }
             let is_whole = at == bytes.len();
-            let place = format!("the frame at byte {at} is not what was written");
+            let place = format!("the log frame at byte {at} is corrupt");
             Ok((!is_whole).then_some(place).into_iter().collect())
         }
     }
@@ -145,7 +145,7 @@ async fn read_root(
         let is_used = block.iter().any(|byte| *byte != 0);
         if is_used && Root::decode(block, database, shard).is_none() {
             problems.push(format!(
-                "root {n} is invalid: it is damaged, or a power failure has interrupted its write"
+                "checkpoint header {n} is invalid: it is damaged, or a power failure interrupted its write"
             ));
         }
     }
@@ -404,10 +404,7 @@ impl CheckShard<'_> {
         match self.file.read(extent).await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(failure) if failure.code() == SqlState::DataCorrupted => {
-                let problem = format!(
-                    "block {}, {what}, does not hold what was written",
-                    extent.block
-                );
+                let problem = format!("block {}, {what}, has a checksum mismatch", extent.block);
                 self.problems.push(problem);
                 Ok(None)
             }

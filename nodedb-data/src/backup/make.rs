@@ -333,7 +333,10 @@ impl BackupWriter {
         let bytes = file::read(io, &path).await?;
         let bytes = bytes.ok_or_else(|| damaged(&path, "the file is missing"))?;
         if bytes != self.source.manifest.as_bytes() {
-            return Err(damaged(&path, "it does not hold what the server has read"));
+            return Err(damaged(
+                &path,
+                "the file has changed since the server read it",
+            ));
         }
         if self.contents.files.contains_key(&Name::Manifest) {
             return Ok(());
@@ -427,8 +430,11 @@ impl BackupWriter {
             "there is no space for a backup in {}",
             self.target.display()
         );
-        Err(Failure::new(SqlState::DiskFull, message)
-            .with_detail(format!("It takes {needed} bytes, and {free} are free.")))
+        Err(
+            Failure::new(SqlState::DiskFull, message).with_detail(format!(
+                "The backup needs {needed} bytes, but only {free} are free."
+            )),
+        )
     }
 
     fn shard_path(&self, shard: ShardId) -> PathBuf {
@@ -445,11 +451,12 @@ async fn open_target(io: &Rc<IoHandle>, target: &Path, database: u64) -> Result<
     };
     let refused = |what: &str| {
         let message = format!("{} {what}", target.display());
-        Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
-            .with_hint("Give a new folder, or one with an earlier backup of this node.")
+        Failure::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
+            "Specify a new directory, or one that contains an earlier backup of this node.",
+        )
     };
     if contents.database != database {
-        return Err(refused("holds a backup of another node"));
+        return Err(refused("contains a backup of another node"));
     }
     let (mut left, mut is_foreign) = (Vec::new(), false);
     for name in io.list_dir(target).await? {

@@ -60,7 +60,7 @@ impl<'a> Backup<'a> {
     /// The earliest and the latest point in time that the backup can be restored to.
     pub fn range(&self) -> Result<(CommitTs, CommitTs)> {
         let range = self.contents.range();
-        range.ok_or_else(|| damaged(self.dir, "the backup holds no checkpoint"))
+        range.ok_or_else(|| damaged(self.dir, "the backup contains no checkpoint"))
     }
 
     /// Reads the manifest of the data directory that was backed up.
@@ -76,9 +76,11 @@ impl<'a> Backup<'a> {
             let range =
                 |(since, until)| format!("from {} to {}", with_time(since), with_time(until));
             let ranges: Vec<String> = self.contents.ranges().into_iter().map(range).collect();
-            let message = "the backup does not reach this moment";
-            Failure::new(SqlState::InvalidParameterValue, message)
-                .with_detail(format!("It reaches {}.", ranges.join(", and ")))
+            let message = "the backup does not cover the requested point in time";
+            Failure::new(SqlState::InvalidParameterValue, message).with_detail(format!(
+                "The backup covers the time {}.",
+                ranges.join(", and ")
+            ))
         })
     }
 
@@ -152,7 +154,8 @@ impl<'a> Backup<'a> {
                     block.unwrap_or_default().to_vec()
                 });
                 let old = Root::newest(&blocks, self.contents.database, shard);
-                let old = old.ok_or_else(|| damaged(&path, "it has no root"))?;
+                let old =
+                    old.ok_or_else(|| damaged(&path, "the file has no valid checkpoint header"))?;
                 put_root(
                     bytes,
                     &Root {
@@ -235,7 +238,7 @@ impl<'a> Backup<'a> {
                 }
             };
             if open.end != u64::from(from.offset()) {
-                return Err(damaged(&path, "the part of the log before it is missing"));
+                return Err(damaged(&path, "the preceding part of the log is missing"));
             }
             open.put(self.io, &bytes).await?;
             segment = Some(open);

@@ -116,7 +116,7 @@ impl Draft {
         }
         crate::shard::payload::check_readable(self.kind, &self.payload).map_err(|failure| {
             Failure::internal("the change was refused because its log record cannot be read back")
-                .with_detail(format!("The reader says: {}.", failure.message()))
+                .with_detail(format!("Decoding failed: {}.", failure.message()))
         })
     }
 }

@@ -120,7 +120,7 @@ impl State {
         }
         Err(Failure::new(
             SqlState::OutOfMemory,
-            "the node has no memory left to keep track of more rows",
+            "not enough memory to store more rows",
         )
         .with_hint("Delete rows, drop an index, or start the server with more --memory."))
     }
@@ -164,7 +164,7 @@ impl State {
         if self.fixed_memory.temporary.get() + more <= self.config.fixed_bytes_max / 2 {
             return Ok(());
         }
-        let message = "the node has no memory left for the rows of temporary tables";
+        let message = "not enough memory for the rows of temporary tables";
         Err(Failure::new(SqlState::OutOfMemory, message)
             .with_hint("Drop temporary tables, or start the server with more --memory."))
     }

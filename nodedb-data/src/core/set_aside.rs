@@ -118,7 +118,7 @@ impl State {
         let checked = tables.try_for_each(|table| table.check_usable());
         checked.map_err(|failure| {
             failure.with_hint(
-                "A backup would lack this table. Drop it first; earlier backups are not affected.",
+                "A backup would not contain this table. Drop the table first; earlier backups are not affected.",
             )
         })
     }

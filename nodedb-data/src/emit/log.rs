@@ -542,5 +542,5 @@ fn gone(kept: CommitTs) -> Failure {
         "the stream no longer retains the requested events",
     )
     .with_detail(format!("The oldest position is {kept}."))
-    .with_hint("Read from there on, or keep more of the log for the stream.")
+    .with_hint("Read from that position, or increase the retention of the stream.")
 }

@@ -108,9 +108,9 @@ impl From<IoError> for Failure {
                 .with_hint("Raise the limit of open files of the server's process.")
         } else if error.is_no_space() {
             Failure::new(SqlState::DiskFull, "the disk is full")
-                .with_hint("Free some space; reads go on, writes resume when there is space.")
+                .with_hint("Free some disk space. Reads still work, and writes resume when space is available.")
         } else {
-            Failure::new(SqlState::IoError, "an operation on a file failed")
+            Failure::new(SqlState::IoError, "a file operation failed")
                 .with_detail(error.to_string())
         }
     }

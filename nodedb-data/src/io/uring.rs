@@ -296,7 +296,7 @@ impl UringIo {
                 Err(error) if is_transient(&error) => {
                     self.collect();
                 }
-                Err(error) => panic!("io_uring does not accept operations: {error}"),
+                Err(error) => panic!("could not submit operations to io_uring: {error}"),
             }
         }
     }
@@ -438,7 +438,7 @@ impl Io for UringIo {
             Ok(_) => {}
             Err(error) if is_transient(&error) => {}
             Err(error) if error.raw_os_error() == Some(libc::ETIME) => {}
-            Err(error) => panic!("io_uring does not wait: {error}"),
+            Err(error) => panic!("could not wait for io_uring: {error}"),
         }
         self.collect();
     }

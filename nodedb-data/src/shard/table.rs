@@ -281,11 +281,11 @@ impl Table {
 
     fn is_full(&self) -> Failure {
         let name = &self.collection.borrow().name;
-        let message = format!("collection \"{name}\" has as many rows as it can hold");
+        let message = format!("collection \"{name}\" has reached the maximum number of rows");
         Failure::new(SqlState::ProgramLimitExceeded, message)
             .with_detail(format!("All row ids of shard {} are in use.", self.shard))
             .with_hint(
-                "Delete rows. Their ids are free as soon as no running statement reads them.",
+                "Delete rows. Their ids can be reused as soon as no running statement reads them.",
             )
     }
 

@@ -124,7 +124,7 @@ impl OpenFile {
 
 /// The failure for an extent whose checksum is wrong.
 pub fn not_written(shard: ShardId, extent: Extent) -> Failure {
-    let what = format!("block {} does not hold what was written", extent.block);
+    let what = format!("checksum mismatch in block {}", extent.block);
     damaged(shard, &what)
 }
 

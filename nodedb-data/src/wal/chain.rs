@@ -89,7 +89,7 @@ pub async fn all_logged_ends(
         };
         for ChainEnd { chain, end } in logged_ends(io, dir, database, &chain).await? {
             if *ends.entry(chain).or_insert(end) != end {
-                let what = "two newer chains name different ends of it";
+                let what = "two later log chains disagree about where this chain ends";
                 return Err(WalError::Corrupt {
                     chain,
                     position: end,
@@ -121,7 +121,7 @@ async fn logged_ends(
         for record in frame.records() {
             leading &= record.header.kind == RecordKind::ChainEnd;
             if leading {
-                let what = "its record of an older chain's end is invalid";
+                let what = "the record of an older chain's end is invalid";
                 let end = ChainEnd::decode(record.payload);
                 ends.push(end.ok_or(WalError::Corrupt {
                     chain: chain.id,

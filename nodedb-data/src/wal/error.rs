@@ -43,10 +43,10 @@ impl From<WalError> for Failure {
     fn from(error: WalError) -> Failure {
         match error {
             WalError::NoSpace => Failure::new(SqlState::DiskFull, "the disk is full")
-                .with_hint("Free some space; reads go on, writes resume when there is space."),
+                .with_hint("Free some disk space. Reads still work, and writes resume when space is available."),
             WalError::TooLarge { bytes } => Failure::new(
                 SqlState::ProgramLimitExceeded,
-                "the statement changes too much at once",
+                "the statement changes too much data at once",
             )
             .with_detail(format!(
                 "Its log records take {bytes} bytes, the limit is {WAL_FRAME_BYTES_MAX}."

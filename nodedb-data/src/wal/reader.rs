@@ -131,7 +131,7 @@ impl ChainReader {
             && self.at >= end
         {
             if self.at > end {
-                return Err(self.corrupt("it ends within a frame"));
+                return Err(self.corrupt("the log ends in the middle of a frame"));
             }
             return self.finish().await;
         }
@@ -139,10 +139,12 @@ impl ChainReader {
             return Ok(Some(frame));
         }
         if self.chain.end.is_some() {
-            return Err(self.corrupt("a frame before its end is not valid"));
+            return Err(self.corrupt("an invalid frame precedes the recorded end of the log"));
         }
         if self.is_named_durable_later().await? {
-            return Err(self.corrupt("a later frame names it as durable"));
+            return Err(
+                self.corrupt("a frame is invalid, although a later frame shows that it was synced")
+            );
         }
         if let Some(found) = self.other_version().await? {
             let dir = self.dir.clone();

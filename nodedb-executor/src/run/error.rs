@@ -19,7 +19,7 @@ pub(super) fn unwrap(error: DataFusionError) -> Failure {
         },
         DataFusionError::ResourcesExhausted(_) => {
             Failure::new(SqlState::OutOfMemory, "out of memory")
-                .with_detail("The statement has used up its memory.")
+                .with_detail("The statement has reached its memory limit.")
                 .with_hint("Fetch or group fewer rows at a time, or raise the memory limit.")
         }
         DataFusionError::NotImplemented(what) => {

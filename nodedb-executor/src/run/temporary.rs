@@ -129,7 +129,7 @@ impl Budget {
 
     fn exceeded(&self) -> Failure {
         let detail = format!(
-            "All statements together may write {} bytes, and one role its share of them.",
+            "All statements together may write {} bytes, and each role is limited to a share of that.",
             self.config.bytes_max
         );
         Failure::new(
@@ -145,7 +145,7 @@ impl Budget {
         match free >= bytes.saturating_add(self.config.free_bytes_min) {
             true => Ok(()),
             false => Err(disk_full()
-                .with_detail("The space that is left is kept for the log.")
+                .with_detail("The remaining disk space is reserved for the write-ahead log.")
                 .with_hint("Free some space, or join, sort or group fewer rows at a time.")),
         }
     }

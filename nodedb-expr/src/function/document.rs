@@ -255,7 +255,7 @@ fn set_at(at: &mut Json, steps: &[&str], value: Json) -> Result<()> {
             set_at(&mut items[found], rest, value)
         }
         _ => Err(invalid(format!(
-            "cannot set the field \"{step}\" of a value that is no object"
+            "cannot set the field \"{step}\" of a value that is not an object"
         ))),
     }
 }

@@ -34,7 +34,7 @@ fn kept(values: &[Value]) -> Result<Value> {
     text::format(&values[1], &mut detail);
     Err(Failure::new(
         SqlState::SnapshotTooOld,
-        "the history of that moment is not kept",
+        "the table's history does not cover the requested point in time",
     )
     .with_detail(detail + "."))
 }

@@ -224,7 +224,7 @@ impl Curve {
             return self.point(only);
         }
         if self.distance < 4.0 * clip::tolerance(&bounds::around(path.iter().copied())) {
-            let what = "a buffer that is so thin beside the length of its line";
+            let what = "a buffer distance that is this small relative to the length of the line";
             return Err(Failure::unsupported(what));
         }
         let back: Vec<Coord> = path.iter().rev().copied().collect();

@@ -291,7 +291,9 @@ pub extern "C" fn ndb_put(
     send(&connection, &result, &error, || {
         let names = owned(&columns)?;
         if count == 0 || !count.is_multiple_of(names.len()) {
-            return Err(invalid("the values are not one or more whole rows"));
+            return Err(invalid(
+                "the number of values must be a positive multiple of the number of columns",
+            ));
         }
         let mut values = values.read_untyped(count)?.into_iter();
         let row = |_| names.iter().cloned().zip(&mut values).collect();
@@ -408,7 +410,7 @@ pub extern "C" fn ndb_result_wait(
         let until = match until {
             NDB_UNTIL_ROWS => Until::Rows,
             NDB_UNTIL_END => Until::End,
-            other => return Err(invalid(format!("{other} is nothing to wait for"))),
+            other => return Err(invalid(format!("invalid wait condition {other}"))),
         };
         let timeout = u64::try_from(timeout_ms).ok().map(Duration::from_millis);
         let is_ready = result.get()?.wait(until, timeout)?;

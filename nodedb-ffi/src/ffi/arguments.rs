@@ -151,7 +151,7 @@ fn value(given: &ndb_value) -> Result<Value> {
             vector::check_elements(elements)?;
             Value::Vector(elements.to_vec())
         }
-        other => return Err(invalid(format!("{other} is not a kind of value"))),
+        other => return Err(invalid(format!("invalid value kind {other}"))),
     })
 }
 

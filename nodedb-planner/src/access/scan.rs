@@ -206,7 +206,7 @@ impl ScanRequest<'_> {
         };
         if !matches!(self.order, Order::Any) || self.limit.is_some() {
             return Err(Failure::unsupported(
-                "a text score together with another order of the same rows",
+                "combining a text search score with a different ordering of the same rows",
             ));
         }
         let extra = self

@@ -97,7 +97,7 @@ fn lifted(graph: &mut Graph, e: Expr, sides: &mut [Side]) -> Result<Expr> {
     match e {
         // A call below one of these may be guarded by a column of the other input.
         Expr::Routine { .. } | Expr::Case { .. } | Expr::Coalesce(..) | Expr::With(..) => Err(
-            Failure::unsupported("a call of a routine over both sides of an outer join")
+            Failure::unsupported("calling a routine with columns from both sides of an outer join")
                 .with_hint("Move the condition into a LATERAL subquery."),
         ),
         other => other.map_children(&mut |child| lifted(graph, child, sides)),

@@ -123,7 +123,7 @@ fn nodes(out: &mut String, cluster: &Cluster) {
     const METRICS: [Metric; 3] = [
         ("ndb_node_healthy", "1 when a node of the cluster answers and could lead.", |n| Some(f64::from(n.problem.is_none()))),
         ("ndb_node_lag_entries", "Committed entries of the Raft log that a node has not applied.", |n| n.lag_entries.map(|lag| lag as f64)),
-        ("ndb_node_lag_seconds", "The same in seconds of commit time.", |n| n.lag_seconds),
+        ("ndb_node_lag_seconds", "Replication lag of a node, in seconds of commit time.", |n| n.lag_seconds),
     ];
     let own = [
         ("ndb_node_id", "The number of this node.", cluster.raft.id()),
@@ -166,11 +166,11 @@ fn consumers(out: &mut String, worker: &Worker) {
     #[rustfmt::skip]
     const METRICS: [Metric; 7] = [
         ("ndb_consumer_position_seconds", "gauge", "Commit time up to which a consumer has applied its events.", |p, _| p.position.commit_ts.unix_ms() as f64 / 1000.0),
-        ("ndb_consumer_lag_seconds", "gauge", "Age of that position; 0 when there is nothing to do.", |p, now_ms| p.lag_seconds(now_ms).unwrap_or_default()),
+        ("ndb_consumer_lag_seconds", "gauge", "Age of a consumer's position; 0 when it has no pending events.", |p, now_ms| p.lag_seconds(now_ms).unwrap_or_default()),
         ("ndb_consumer_state", "gauge", "0 waiting, 1 running, 2 retrying, 3 stopped, 4 paused.", |p, _| if p.is_paused || p.is_held { 4.0 } else { f64::from(p.state as u8) }),
         ("ndb_consumer_events_total", "counter", "Events that a consumer has handled.", |p, _| p.events as f64),
         ("ndb_consumer_failures_total", "counter", "Failed attempts of a consumer.", |p, _| p.failures as f64),
-        ("ndb_consumer_dead_letters", "gauge", "Events that a consumer has set aside.", |p, _| f64::from(p.dead_letters)),
+        ("ndb_consumer_dead_letters", "gauge", "Events that a consumer failed to process.", |p, _| f64::from(p.dead_letters)),
         ("ndb_consumer_dropped_total", "counter", "Changes that came too late for a frozen bucket of a view.", |p, _| p.dropped as f64),
     ];
     let node = &worker.node;
@@ -267,7 +267,7 @@ fn cores(out: &mut String, reports: &[CoreReport]) {
         (
             "ndb_checkpoints_total",
             "counter",
-            "Checkpoints of single shards that ended.",
+            "Completed checkpoints of single shards.",
             |r| r.checkpoints.ended,
         ),
         (
@@ -297,7 +297,7 @@ fn cores(out: &mut String, reports: &[CoreReport]) {
         (
             "ndb_store_free_bytes",
             "gauge",
-            "Bytes of the shards' files that hold nothing.",
+            "Unused bytes in the shards' files.",
             |r| r.checkpoints.store_free_bytes,
         ),
         (
@@ -309,13 +309,13 @@ fn cores(out: &mut String, reports: &[CoreReport]) {
         (
             "ndb_buffer_pool_dirty_bytes",
             "gauge",
-            "Bytes of those that stay in memory until a checkpoint has written them.",
+            "Bytes of changed pages that stay in memory until a checkpoint writes them.",
             |r| r.pages.unwritten_bytes,
         ),
         (
             "ndb_buffer_pool_max_bytes",
             "gauge",
-            "Bytes of rows and index pages that there is memory for.",
+            "Memory limit for rows and index pages, in bytes.",
             |r| r.pages.bytes_max,
         ),
         (
@@ -341,7 +341,7 @@ fn cores(out: &mut String, reports: &[CoreReport]) {
         out,
         "ndb_memory_bytes",
         "gauge",
-        "Bytes of memory by what they are for, without what was dropped from it.",
+        "Bytes of memory in use, by purpose.",
     );
     for (core, report) in reports.iter().enumerate() {
         let memory = &report.memory;

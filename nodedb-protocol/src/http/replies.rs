@@ -176,9 +176,9 @@ async fn lock_key(session: &mut Session, key: &Key) -> Result<Found, Refusal> {
             continue;
         }
         if *request != key.request {
-            let message = "the Idempotency-Key was sent with another request";
+            let message = "the Idempotency-Key was already used for a different request";
             let failure = Failure::new(SqlState::InvalidParameterValue, message)
-                .with_hint("Each request needs a key of its own.");
+                .with_hint("Use a new key for each request.");
             let mut refusal = Refusal::from(failure);
             refusal.status = Some(StatusCode::UNPROCESSABLE_ENTITY);
             return Err(refusal);

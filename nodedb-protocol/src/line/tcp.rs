@@ -140,7 +140,7 @@ async fn run(stream: Stream, worker: &Rc<Worker>, idle: &Cell<bool>) -> Result<(
             tracing::warn!(
                 client,
                 count,
-                "points are left out: {}",
+                "points were skipped: {}",
                 written.complaint()
             );
         }

@@ -117,7 +117,7 @@ impl Logins {
         let started = started.map_err(|error| {
             Failure::new(
                 SqlState::InsufficientResources,
-                "no thread to check a password",
+                "could not start a thread to check the password",
             )
             .with_detail(error.to_string())
         })?;
@@ -474,7 +474,7 @@ pub fn with_pass(node: &Node, pass: &str) -> Result<Arc<Role>> {
         true => Ok(node.catalogs.shared().owner()),
         false => Err(Failure::new(
             SqlState::InvalidPassword,
-            "the pass is not valid for this run of the node",
+            "the internal login secret is not valid for this run of the node",
         )),
     }
 }

@@ -118,8 +118,9 @@ pub async fn route(
 }
 
 pub fn no_leader() -> Failure {
-    Failure::new(SqlState::CannotConnectNow, "the cluster has no leader")
-        .with_hint("A majority of its nodes must run and reach each other.")
+    Failure::new(SqlState::CannotConnectNow, "the cluster has no leader").with_hint(
+        "A majority of the cluster's nodes must be running and able to reach each other.",
+    )
 }
 
 async fn introduce(

@@ -265,7 +265,7 @@ fn place_of_item(name: &[u8], id: i64, item: &[u8]) -> Answer<Vec<u8>> {
     key::encode_bytes(item, &mut bytes);
     match bytes.len() <= KEY_BYTES_MAX {
         true => Ok(bytes),
-        false => fail("ERR the key is too long for one with items"),
+        false => fail("ERR the key is too long for a list, hash, set, sorted set or stream"),
     }
 }
 

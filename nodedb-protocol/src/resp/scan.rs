@@ -211,7 +211,7 @@ async fn scan(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
             Some(place) => Some(place),
             None => {
                 return Ok(Reply::error(
-                    "ERR the cursor is not known any more, scan again",
+                    "ERR the cursor has expired, start the scan again",
                 ));
             }
         },

@@ -158,7 +158,7 @@ pub fn config(words: &[Bytes]) -> Reply {
             let found = found.map(|(name, value)| (Reply::text(*name), Reply::text(*value)));
             Reply::Map(found.collect())
         }
-        b"set" => Reply::error("ERR settings are changed in the server's configuration"),
+        b"set" => Reply::error("ERR settings can only be changed in the server's configuration"),
         _ => unknown_part(words),
     }
 }

@@ -33,7 +33,9 @@ pub async fn run(
             other => return other,
         }
     }
-    Ok(Reply::error("ERR the command was tried too often"))
+    Ok(Reply::error(
+        "ERR the command failed after too many retries",
+    ))
 }
 
 async fn once(client: &mut Client, words: &[Bytes], writes: bool, steps: Steps) -> Result<Reply> {

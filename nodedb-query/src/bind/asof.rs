@@ -115,8 +115,7 @@ impl Binder<'_> {
         let terms = on.clone().conjuncts();
         let terms: Option<Vec<Term>> = terms.iter().map(|e| term(e, &left, &right)).collect();
         let wrong = || {
-            let message = "the condition of an ASOF JOIN needs equalities and one comparison of \
-                           times, each of a value of the left side with one of the right side";
+            let message = "the condition of an ASOF JOIN must consist of equalities and one comparison of times, each between the left and the right side";
             Failure::new(SqlState::FeatureNotSupported, message)
                 .with_hint("Write a condition such as ON a.name = b.name AND a.time >= b.time.")
         };

@@ -31,7 +31,7 @@ impl Binder<'_> {
         }
         let Some(definition) = self.index_definition(&given[0]) else {
             let message = format!(
-                "{} needs a text of a table with a fulltext index",
+                "{} requires a text column of a table with a fulltext index",
                 function.name
             );
             let failure = Failure::new(SqlState::UndefinedObject, message)

@@ -224,7 +224,7 @@ impl Binder<'_> {
         match self.effects.lending_views == lending_views {
             true => Ok(Some(versions)),
             false => Err(denied("table", &table.name).with_detail(
-                "The past of a table is not shown with the rights of a view's owner.",
+                "The history of a table cannot be read with the privileges of a view's owner.",
             )),
         }
     }
@@ -476,7 +476,7 @@ fn diff_arguments(
     let wrong = || {
         Failure::new(
             SqlState::UndefinedFunction,
-            "diff needs the name of a table and two moments",
+            "diff requires a table name and two points in time",
         )
     };
     let Some([table, from, to]) = plain

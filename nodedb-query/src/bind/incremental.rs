@@ -228,7 +228,8 @@ fn check<'r>(rel: &'r Rel, scans: &mut Vec<&'r Scan>, digest: &mut DefaultHasher
             let has_policy = matches!(rel, Rel::Filter { input, .. }
                 if matches!(&**input, Rel::Scan(scan) if scan.is_fenced || scan.allowed.is_some()));
             return Err(match has_policy {
-                true => refused(&what).with_detail("A row policy or the expiry of rows needs it."),
+                true => refused(&what)
+                    .with_detail("The cause is a row policy, or the expiry of the table's rows."),
                 false => refused(&what),
             });
         }

@@ -302,7 +302,7 @@ impl Carried<'_> {
             Rel::Aggregate { .. } => Err(refused("GROUP BY or an aggregate function")),
             Rel::Window { .. } => Err(refused("a window function")),
             _ => Err(refused(
-                "UNION/INTERSECT/EXCEPT or a function that gives rows",
+                "UNION/INTERSECT/EXCEPT or a set-returning function",
             )),
         }
     }

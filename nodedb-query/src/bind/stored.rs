@@ -168,7 +168,7 @@ impl Binder<'_> {
             true if changed.is_empty() => Ok(self.context.text.to_owned()),
             true => Ok(text),
             false => Err(Failure::unsupported(
-                "changing a value that a definition writes in this way",
+                "this change of a value that is used in a stored definition",
             )
             .with_detail(format!("The definition is {}.", self.context.text))
             .with_hint("Cast the value to its type in that definition.")),

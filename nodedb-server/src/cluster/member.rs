@@ -181,11 +181,7 @@ impl Member {
         self.is_stopping.store(true, Ordering::Relaxed);
         // The thread may have stopped by itself.
         let _ = self.messages.send(None);
-        let panicked = |_| {
-            Err(Failure::internal(
-                "the thread of the cluster's node has panicked",
-            ))
-        };
+        let panicked = |_| Err(Failure::internal("the cluster thread panicked"));
         self.thread.join().unwrap_or_else(panicked)
     }
 }
@@ -325,7 +321,7 @@ impl Supervisor {
             Err(failure) if known.raft.nodes().len() == 1 => return Err(failure),
             // That is no reason to stop a cluster.
             Err(_) => tracing::warn!(
-                "this leader listens on a network, so the superuser cannot log in until ndb cluster passwd gives it a password"
+                "this leader listens on a network address, so the superuser cannot log in until you set a password with ndb cluster passwd"
             ),
             Ok(()) => {}
         }

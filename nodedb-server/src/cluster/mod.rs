@@ -47,7 +47,7 @@ pub(crate) fn lock(config: &Config) -> Result<File> {
         true => data_dir::lock(&config.data_dir),
         false => data_dir::open_empty(&config.data_dir).map_err(|failure| match failure.code() {
             SqlState::ObjectNotInPrerequisiteState => failure.with_hint(
-                "A node joins with an empty folder. ndb cluster init makes existing data a cluster.",
+                "A node can join only with an empty data directory. To turn existing data into a cluster, run ndb cluster init.",
             ),
             _ => failure,
         }),
@@ -102,7 +102,7 @@ fn advertised(config: &Config, bound: SocketAddr) -> Result<String> {
         None if bound.ip().is_unspecified() => {
             let message = format!("other nodes cannot reach this one at {}", bound.ip());
             Err(Failure::new(SqlState::InvalidParameterValue, message)
-                .with_hint("Give this machine's name or address with --advertise."))
+                .with_hint("Specify this machine's name or address with --advertise."))
         }
         None => Ok(bound.to_string()),
     }

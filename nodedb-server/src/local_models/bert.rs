@@ -102,7 +102,7 @@ impl Bert {
         if [width, wide, config.type_vocab_size].contains(&0)
             || !width.is_multiple_of(config.num_attention_heads)
         {
-            return Err(unusable("its sizes do not fit each other"));
+            return Err(unusable("its dimensions are inconsistent"));
         }
         let layer = |number: usize| {
             let part = |name: &str, shape: &[usize]| {

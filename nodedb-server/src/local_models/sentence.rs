@@ -78,7 +78,7 @@ impl SentenceModel {
             ["Transformer", "Pooling", "Normalize"] => true,
             _ => {
                 return Err(Failure::unsupported(
-                    "a local model with other modules than Transformer, Pooling and Normalize",
+                    "a local model with modules other than Transformer, Pooling and Normalize",
                 ));
             }
         };

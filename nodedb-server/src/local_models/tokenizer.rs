@@ -43,7 +43,7 @@ impl Tokenizer {
             && model["continuing_subword_prefix"] == "##";
         let Some(vocabulary) = model["vocab"].as_object().filter(|_| is_plain) else {
             return Err(Failure::unsupported(
-                "a local model with another tokenizer than BERT's",
+                "a local model with a tokenizer other than BERT's",
             ));
         };
         let entry = |(piece, id): (&String, &Json)| {

@@ -27,7 +27,7 @@ impl<'a> Weights<'a> {
         let parts = file
             .split_first_chunk()
             .and_then(|(length, rest)| rest.split_at_checked(u64::from_le_bytes(*length) as usize));
-        let (header, data) = parts.ok_or_else(|| unusable("its weights are cut off"))?;
+        let (header, data) = parts.ok_or_else(|| unusable("its weights file is truncated"))?;
         Ok(Weights {
             header: serde_json::from_slice(header).map_err(unusable)?,
             data,

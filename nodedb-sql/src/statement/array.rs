@@ -56,7 +56,7 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     for (name, value) in own {
         if given.iter().any(|(other, _)| other == name) {
             return invalid(format!(
-                "the option \"{name}\" follows from the definition of the array"
+                "the option \"{name}\" cannot be set, because the definition of the array determines it"
             ));
         }
         array.options.push((name.to_owned(), value));

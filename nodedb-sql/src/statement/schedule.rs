@@ -62,7 +62,7 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     if matches!(&statement, Statement::Copy(_))
         || matches!(&statement, Statement::CopyTo(copy) if copy.file.is_none())
     {
-        return unsupported("COPY with a client in a schedule");
+        return unsupported("COPY FROM STDIN or COPY TO STDOUT in a schedule");
     }
     let new = CreateSchedule {
         name,

@@ -110,7 +110,7 @@ pub fn decode(bytes: &[u8]) -> Result<Geometry> {
     let mut reader = Reader { bytes, big: false };
     let (srid, shape) = reader.geometry(None, GEOMETRY_DEPTH_MAX)?;
     if !reader.bytes.is_empty() {
-        return Err(bad("bytes follow the geometry"));
+        return Err(bad("unexpected bytes after the end of the geometry"));
     }
     Ok(Geometry::new(srid, shape))
 }
@@ -243,7 +243,7 @@ impl Reader<'_> {
     fn list<T>(&mut self, item_bytes: usize) -> Result<(usize, Vec<T>)> {
         let count = self.u32()? as usize;
         if count > self.bytes.len() / item_bytes {
-            return Err(bad("it ends too early"));
+            return Err(bad("unexpected end of data"));
         }
         // A part may be much larger in memory than in the bytes, so grow as they are read.
         Ok((count, Vec::with_capacity(count.min(1024))))
@@ -271,7 +271,7 @@ impl Reader<'_> {
         let (taken, rest) = self
             .bytes
             .split_first_chunk()
-            .ok_or_else(|| bad("it ends too early"))?;
+            .ok_or_else(|| bad("unexpected end of data"))?;
         self.bytes = rest;
         Ok(*taken)
     }

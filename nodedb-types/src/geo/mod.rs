@@ -327,7 +327,7 @@ fn check_shape(shape: &Shape, depth: usize) -> Result<()> {
         Shape::GeometryCollection(all) => {
             return all.iter().try_for_each(|part| check_shape(part, depth - 1));
         }
-        Shape::Line(_) | Shape::Rect(_) | Shape::Triangle(_) => Err("not a kind of geometry"),
+        Shape::Line(_) | Shape::Rect(_) | Shape::Triangle(_) => Err("unknown geometry type"),
     };
     checked.map_err(invalid)
 }
@@ -336,7 +336,7 @@ fn checked_srid(srid: i64) -> Result<i32> {
     match i32::try_from(srid.max(0)) {
         Ok(srid) if srid <= SRID_MAX => Ok(srid),
         _ => Err(invalid(format!(
-            "SRID {srid} is above the largest, {SRID_MAX}"
+            "SRID {srid} exceeds the maximum of {SRID_MAX}"
         ))),
     }
 }

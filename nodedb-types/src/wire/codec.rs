@@ -228,7 +228,7 @@ impl<'a> Reader<'a> {
         if self.rest.is_empty() {
             Ok(())
         } else {
-            Err(violation("bytes are left over in a message"))
+            Err(violation("unexpected bytes after the end of a message"))
         }
     }
 
@@ -255,7 +255,7 @@ impl<'a> Reader<'a> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(violation("neither true nor false")),
+            _ => Err(violation("invalid Boolean value")),
         }
     }
 

@@ -36,9 +36,11 @@ impl Hello {
 
     fn read_version(r: &mut Reader<'_>) -> Result<u16> {
         if r.u32()? != MAGIC {
-            return Err(violation("not the native protocol").with_hint(
-                "Connect psql to the pgwire port, and browsers and curl to the HTTP port.",
-            ));
+            return Err(
+                violation("the client does not use the native protocol").with_hint(
+                    "Connect psql to the pgwire port, and browsers and curl to the HTTP port.",
+                ),
+            );
         }
         r.u16()
     }

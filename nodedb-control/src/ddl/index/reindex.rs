@@ -48,7 +48,7 @@ pub async fn run(ddl: &DdlContext, what: &Reindex, stop: &mut Stop) -> Result<Ou
             let database = catalog.database();
             if *database.name != fold(name)? {
                 return Err(Failure::unsupported(
-                    "REINDEX of another database than the current one",
+                    "REINDEX of a database other than the current one",
                 ));
             }
             ddl.owns(&database.access, "database", &database.name)?;

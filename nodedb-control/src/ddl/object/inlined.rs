@@ -140,9 +140,9 @@ pub(super) fn refuse_broken(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
         Some(_) if ddl.has_catalog_changed() => return Err(ddl.outdated()),
         Some(user) => user,
     };
-    let message = format!("{user} calls a function whose body needs what this statement changes");
+    let message = format!("{user} calls a function that depends on the object being changed");
     Err(Failure::new(SqlState::DependentObjectsStillExist, message)
-        .with_hint("Replace the function first, or drop what calls it."))
+        .with_hint("Replace the function first, or drop the object that calls it."))
 }
 
 /// A table whose stored values would be others than in `before`, because a name means another type now.

@@ -40,8 +40,8 @@ pub async fn run(ddl: &DdlContext, statement: ModelStatement, stop: &mut Stop) -
                 before.api_key.is_some() && given.iter().all(|(name, _)| name != "api_key");
             if keeps_key && before.url != changed.options.url && !ddl.who().is_superuser {
                 // The new endpoint would get a key that the owner may not know.
-                return Err(invalid("a new url needs api_key again")
-                    .with_hint("Give the key, or '' for none."));
+                return Err(invalid("api_key must be specified again when url changes")
+                    .with_hint("Specify the key, or '' for none."));
             }
             replace(ddl, changed).await?;
         }
@@ -143,7 +143,7 @@ async fn configure(
     }
     let Some(model) = &options.model else {
         return Err(invalid("a local model needs the option model")
-            .with_hint("Give a name such as 'sentence-transformers/all-MiniLM-L6-v2', or the absolute path of a folder."));
+            .with_hint("Specify a name such as 'sentence-transformers/all-MiniLM-L6-v2', or the absolute path of a directory."));
     };
     if options.dimensions == 0 {
         let sample = stop

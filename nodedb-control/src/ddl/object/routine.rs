@@ -390,7 +390,7 @@ pub async fn follow_rename(
             return Err(Failure::unsupported(
                 "renaming a table or a type that an unquoted function body names",
             )
-            .with_detail(format!("Function {} names it.", old.signature())));
+            .with_detail(format!("Function {} refers to it.", old.signature())));
         }
         let mut new = Routine::clone(&old);
         let types = new.parameters.iter_mut().map(|p| &mut p.declared);

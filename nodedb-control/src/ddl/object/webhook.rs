@@ -84,7 +84,7 @@ async fn create(
     let owners = catalog.all_webhooks().map(|webhook| webhook.access.owner);
     if crate::ddl::quota::room(ddl, WEBHOOKS_MAX, owners, who.role) == 0 {
         let message = format!(
-            "a database can have at most {WEBHOOKS_MAX} webhooks, and one role its share of them"
+            "a database can have at most {WEBHOOKS_MAX} webhooks, and each role is limited to a share of them"
         );
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
     }

@@ -189,7 +189,9 @@ fn type_fields(ddl: &DdlContext, changed: &mut Collection) -> Result<()> {
         let text = column.default.as_deref().unwrap_or_default();
         let found = ddl.bind(|context| nodedb_query::type_over(&of, text, context));
         column.data_type = found.map_err(|failure| {
-            let message = format!("an index is over {text}, which the new column does not have");
+            let message = format!(
+                "an index uses the expression {text}, which is not valid for the new column"
+            );
             Failure::new(SqlState::DependentObjectsStillExist, message)
                 .with_detail(format!("{}.", failure.message()))
                 .with_hint("Drop the index first.")

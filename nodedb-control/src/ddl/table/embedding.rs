@@ -61,7 +61,7 @@ pub async fn add(
         .iter()
         .any(|own| own.column == column)
     {
-        let message = format!("column \"{name}\" of relation \"{table}\" has an embedding already");
+        let message = format!("column \"{name}\" of relation \"{table}\" already has an embedding");
         return Err(Failure::new(SqlState::DuplicateObject, message));
     }
     let (dimensions, text) = (model.options.dimensions, &changed.columns[source]);

@@ -127,9 +127,9 @@ pub async fn add(
     // The given keys may have been converted or computed again.
     let checked = check_keys(ddl, ddl.catalog().require(&table.name)?).await;
     checked.map_err(|failure| match failure.code() {
-        SqlState::UniqueViolation => {
-            failure.with_hint("The given keys must differ in the types of the table.")
-        }
+        SqlState::UniqueViolation => failure.with_hint(
+            "The keys must remain distinct after conversion to the table's column types.",
+        ),
         _ => failure,
     })
 }
@@ -527,7 +527,7 @@ pub(super) fn check(table: &Collection) -> Result<()> {
         // A dump has the rows of such a table before the views and indexes that they could name (C1).
         (
             table.has_object_names(),
-            "a table with a column of type regclass or its like",
+            "a table with a column of regclass or another OID alias type",
         ),
         (
             !table.has_primary_key(),

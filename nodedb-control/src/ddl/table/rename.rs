@@ -82,9 +82,11 @@ async fn replace(
     let reads = |of| ddl.bind(|context| nodedb_query::reads_of(of, context));
     if reads(collection)? != reads(&changed)? {
         return Err(Failure::unsupported(
-            "renaming what an expression of the table names in this way",
+            "this renaming of an object that an expression of the table refers to",
         )
-        .with_hint("Drop what has the expression, and add it again under the new name."));
+        .with_hint(
+            "Drop the object that contains the expression, and add it again with the new name.",
+        ));
     }
     // What cores say of a value that is there already names the columns.
     for index in ddl.catalog().indexes_of(collection.id) {
@@ -246,8 +248,8 @@ pub async fn with_readers(
         let bound =
             ddl.bind(|context| nodedb_query::view_resolutions(&Arc::new(view.clone()), context));
         bound.map_err(|_| {
-            Failure::unsupported("renaming what a view names in this way")
-                .with_detail(format!("View {} names it.", view.name))
+            Failure::unsupported("this renaming of an object that a view refers to")
+                .with_detail(format!("View {} refers to it.", view.name))
         })?;
     }
     Ok(())

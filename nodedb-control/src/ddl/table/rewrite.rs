@@ -377,7 +377,7 @@ pub(super) fn check_snapshot(ddl: &DdlContext) -> Result<()> {
     match ddl.command.transaction_ref.keeps_snapshot {
         false => Ok(()),
         true => Err(Failure::unsupported(
-            "rewriting a table in a transaction that keeps its snapshot",
+            "rewriting a table in a REPEATABLE READ or SERIALIZABLE transaction",
         )
         .with_hint("Use a transaction at READ COMMITTED.")),
     }

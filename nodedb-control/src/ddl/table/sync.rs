@@ -111,7 +111,7 @@ pub(in crate::ddl) fn fit(table: &mut Collection, epoch: impl FnOnce() -> u64) -
         ),
         (
             table.properties.subscribed.is_some() && table.has_object_names(),
-            "a column of type regclass or its like",
+            "a column of regclass or another OID alias type",
         ),
         (
             !has_plain_rows,

@@ -79,8 +79,9 @@ pub fn complete(collection: &mut Collection) -> Result<()> {
         && option(collection, TIME_COLUMN).is_none()
     {
         if collection.column(TIME).is_some() {
-            let message =
-                format!("it must be said whether the column \"{TIME}\" has the time of rows");
+            let message = format!(
+                "{TIME_COLUMN} must be specified, because the table has a column named \"{TIME}\""
+            );
             return Err(Failure::new(SqlState::InvalidTableDefinition, message)
                 .with_hint(format!("Add {TIME_COLUMN} = '{TIME}' to the options.")));
         }
@@ -170,7 +171,7 @@ pub fn check(collection: &Collection) -> Result<()> {
         return match option(collection, RETENTION).or(option(collection, PERIOD)) {
             None => Ok(()),
             Some(_) => {
-                let message = "rows without a time have no age";
+                let message = "retention and period require a time column";
                 Err(Failure::new(SqlState::InvalidTableDefinition, message)
                     .with_hint(format!("Set {TIME_COLUMN} to the column with the time.")))
             }
@@ -189,7 +190,7 @@ pub fn check(collection: &Collection) -> Result<()> {
                 other.name()
             );
             Err(Failure::new(SqlState::InvalidTableDefinition, message)
-                .with_hint("A time is timestamptz, timestamp or date."))
+                .with_hint("The time column must be of type timestamptz, timestamp or date."))
         }
     }
 }

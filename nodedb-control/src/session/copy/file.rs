@@ -141,6 +141,7 @@ impl File {
         // Where the thread has ended, its outcome says why.
         let _ = self.batches.send(None).await;
         let outcome = self.outcome.await;
-        outcome.map_err(|_| Failure::internal("the thread of the file has ended"))?
+        outcome
+            .map_err(|_| Failure::internal("the thread that writes the file ended unexpectedly"))?
     }
 }

@@ -106,7 +106,7 @@ impl Session {
             return Ok(());
         }
         let message = format!(
-            "{what} is not allowed in a function that runs as another role than the statement that has caused it"
+            "{what} is not allowed in a function that runs as a different role than the calling statement"
         );
         Err(Failure::new(SqlState::FeatureNotSupported, message))
     }

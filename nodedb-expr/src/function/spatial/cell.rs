@@ -73,7 +73,7 @@ fn parent(cell: CellIndex, resolution: Option<Resolution>) -> Result<CellIndex> 
 
 fn check_count(cells: u64) -> Result<()> {
     if cells > H3_CELLS_MAX as u64 {
-        let message = format!("a call may give at most {H3_CELLS_MAX} H3 cells");
+        let message = format!("a call can return at most {H3_CELLS_MAX} H3 cells");
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
     }
     budget::reserve(cells as usize * 2 * size_of::<Value>());

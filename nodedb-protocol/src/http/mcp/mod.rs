@@ -51,7 +51,7 @@ fn allows_writes(address: &str) -> Result<bool> {
             _ => {
                 let message = format!("unrecognized URL parameter \"{name}={value}\"");
                 return Err(Failure::new(SqlState::InvalidParameterValue, message)
-                    .with_hint("The only one is writes, with allow or refuse."));
+                    .with_hint("The only parameter is writes, with the value allow or refuse."));
             }
         }
     }

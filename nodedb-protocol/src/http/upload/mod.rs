@@ -193,7 +193,7 @@ fn described(address: &str) -> Result<(String, Format)> {
     };
     let unknown = || {
         invalid("the format of the file is not known")
-            .with_hint("Add ?name= with its ending, or ?format= with csv, tsv, ndjson or parquet.")
+            .with_hint("Add ?name= with the file name and its extension, or ?format= with csv, tsv, ndjson or parquet.")
     };
     Ok((name, format.ok_or_else(unknown)?))
 }

@@ -123,7 +123,7 @@ impl Client {
                 Ok(reply) => return reply,
             }
         }
-        Reply::error("ERR the transaction was tried too often")
+        Reply::error("ERR the transaction failed after too many retries")
     }
 
     /// Runs queued commands as a transaction of the session.

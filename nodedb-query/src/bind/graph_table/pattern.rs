@@ -254,7 +254,9 @@ fn extended(branches: Vec<Branch>, choices: impl Fn(Branch) -> Vec<Branch>) -> R
             let message =
                 format!("a graph pattern may match at most {BRANCHES_MAX} combinations of tables");
             let failure = Failure::new(SqlState::StatementTooComplex, message);
-            return Err(failure.with_hint("Give its elements labels, and its edges directions."));
+            return Err(
+                failure.with_hint("Add labels to its elements and directions to its edges.")
+            );
         }
     }
     Ok(all)

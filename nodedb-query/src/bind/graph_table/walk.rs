@@ -127,7 +127,7 @@ impl Binder<'_> {
         }
         let varies = bound.has_subquery() || bound.is_volatile() || bound.calls_routine();
         if varies || !bound.columns().is_empty() {
-            let what = "a bound of a quantifier that is no constant and no parameter";
+            let what = "a quantifier bound that is neither a constant nor a parameter";
             return Err(Failure::unsupported(what));
         }
         self.coerce(bound, DataType::Int8)

@@ -126,7 +126,9 @@ impl<'a> Arguments<'a> {
             }
             (true, Some(alias)) => match tables.iter().position(|table| table == alias) {
                 Some(at) => Ok(Some(at)),
-                None => Err(invalid(format!("\"{alias}\" is no vertex table")).with_hint(hint())),
+                None => {
+                    Err(invalid(format!("\"{alias}\" is not a vertex table")).with_hint(hint()))
+                }
             },
         }
     }

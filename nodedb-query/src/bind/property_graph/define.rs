@@ -170,7 +170,7 @@ fn end_of(edge: &Table, end: &End, tables: &[Table]) -> Result<(usize, Vec<Named
     };
     let ordered: Option<Vec<_>> = vertex.key.iter().map(referencing).collect();
     let Some(ordered) = ordered.filter(|key| key.len() == columns.len()) else {
-        let what = "an edge that references other columns than the key of its vertex table";
+        let what = "an edge that references columns other than the key of its vertex table";
         return Err(Failure::unsupported(what).with_hint(format!(
             "Name these columns in the KEY clause of \"{alias}\"."
         )));

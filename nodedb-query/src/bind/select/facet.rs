@@ -54,7 +54,7 @@ impl Binder<'_> {
                 order_by,
                 window_frame: None,
             })) if partition_by.is_empty() && order_by.is_empty() => {}
-            Some(_) => return Err(Failure::unsupported("facet with another window than ()")),
+            Some(_) => return Err(Failure::unsupported("facet with a window other than ()")),
             None => {
                 let message = "window function facet requires an OVER clause";
                 return Err(Failure::new(SqlState::WrongObjectType, message)

@@ -197,7 +197,7 @@ impl Binder<'_> {
             first.descending && first.expr == Expr::column(id, DataType::Float8)
         });
         if !is_order || !calls.is_empty() {
-            let what = "rrf that is not the first key of the query's order, descending";
+            let what = "rrf anywhere but as the first, descending key of ORDER BY";
             return Err(Failure::unsupported(what).with_hint("Write ORDER BY rrf(…) DESC."));
         }
         let scan = sole_table(rows).filter(|_| shape.is_plain).cloned();

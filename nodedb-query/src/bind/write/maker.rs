@@ -134,7 +134,7 @@ impl WriteTemplate {
         if self.check_queries.is_none() {
             return Ok(());
         }
-        let what = "loading rows that a row policy with a subquery checks";
+        let what = "bulk loading into a table whose row policy has a subquery";
         Err(Failure::unsupported(what).with_hint("Use INSERT statements instead."))
     }
 

@@ -112,7 +112,9 @@ pub(super) async fn replace_with_literals(
             broken.push(view.filter(|_| dropped.is_some()).ok_or_else(|| {
                 Failure::unsupported(format!("changing type {name} in this way"))
                     .with_detail(format!("The definition {text} depends on it."))
-                    .with_hint("Drop what has the definition, and create it again afterwards.")
+                    .with_hint(
+                        "Drop the object with that definition, and create it again afterwards.",
+                    )
             })?);
         }
     }

@@ -46,7 +46,7 @@ fn check_engine(table: &Collection) -> Result<()> {
     match is_plain && table.at_commit == AtCommit::Stays {
         true => Ok(()),
         false => Err(Failure::unsupported(
-            "partitioning with ON COMMIT, or with another engine than document_strict or columnar",
+            "partitioning with ON COMMIT, or with an engine other than document_strict or columnar",
         )),
     }
 }
@@ -243,7 +243,7 @@ pub async fn attach(
     }
     if name.is_temporary() != parent.name.is_temporary() {
         return Err(wrong_kind(
-            "a partition must be temporary exactly if its partitioned table is",
+            "a partition and its partitioned table must both be temporary or both be permanent",
         ));
     }
     if table
