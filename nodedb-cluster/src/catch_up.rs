@@ -46,6 +46,7 @@ impl Drop for Sending<'_> {
         let Some(hold) = all.get_mut(&self.node) else {
             return;
         };
+        assert!(hold.senders > 0, "a hold counts its guards");
         hold.senders -= 1;
         hold.has_data |= self.has_arrived;
         hold.progressed = Instant::now();

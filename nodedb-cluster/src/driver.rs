@@ -25,6 +25,7 @@ use crate::types::{Entry, LeaderId, NodeId, Position, lock};
 pub const LEASE: Duration = Duration::from_millis(1000);
 /// The leader relies on less, because monotonic clocks drift.
 const TRUSTED_LEASE: Duration = Duration::from_millis(950);
+const _: () = assert!(TRUSTED_LEASE.as_millis() < LEASE.as_millis());
 /// Pauses between two looks at the cores: while a task waits for them, and otherwise.
 const POLL_SOON: Duration = Duration::from_millis(1);
 const POLL: Duration = Duration::from_millis(100);
@@ -167,10 +168,17 @@ impl Driver {
         if self.unfed.is_empty() && self.link.fed() < committed && !self.is_over() {
             let range = self.link.fed() + 1..committed + 1;
             self.unfed = self.shared.log.read_some(range).await?.into();
+            assert!(
+                self.unfed
+                    .back()
+                    .is_none_or(|last| last.log_id.index <= committed),
+                "only committed entries are fed"
+            );
         }
         while self.link.has_room()
             && let Some(entry) = self.unfed.pop_front()
         {
+            self.position.check_next(&entry)?;
             let (index, progress) = (entry.log_id.index, &self.shared.progress);
             let command = match &entry.payload {
                 EntryPayload::Normal(command) => Some(command),
@@ -201,8 +209,14 @@ impl Driver {
         let change = |known: &mut u64| std::mem::replace(known, applied) != applied;
         progress.applied.send_if_modified(change);
         let resumable = self.link.resumable();
+        assert_eq!(
+            self.position.index(),
+            self.link.fed(),
+            "the position is that of the last fed entry"
+        );
         let passed = self.positions.partition_point(|at| at.index() <= resumable);
         if let Some(position) = self.positions.drain(..passed).next_back() {
+            assert_eq!(position.index(), resumable, "each fed entry has a position");
             *lock(&self.shared.resumable) = position;
         }
     }
@@ -215,6 +229,7 @@ impl Driver {
     }
 
     async fn propose(&mut self, command: Command) {
+        assert!(self.link.has_tenure(), "a proposal belongs to a tenure");
         let (responder, result) = ProgressResponder::complete_only();
         let leader = self.leader.expect("only a leader proposes");
         let write = self.shared.raft().write(command).with_leader(leader);
@@ -256,7 +271,7 @@ impl Driver {
 
     fn end(&mut self, why: &str) {
         if !self.is_over() && self.link.has_tenure() {
-            tracing::warn!("this node no longer leads: {why}");
+            tracing::warn!("this node is no longer the leader: {why}");
         }
         self.link.ends().end_tenure();
     }
@@ -275,6 +290,10 @@ impl Driver {
             if self.link.has_tenure() {
                 self.end(problem);
             }
+            assert!(
+                self.is_over() || !self.link.has_tenure(),
+                "the lease ends before a transfer"
+            );
             return shared.hand_over(successor).await;
         }
         if !std::mem::replace(&mut self.has_offered, true) {
@@ -293,7 +312,7 @@ impl Driver {
                         .begin(u64::from_le_bytes(random()?), self.wall_ms());
                     self.propose(begin).await;
                 }
-                _ => self.end("the lead was lost before the tenure began"),
+                _ => self.end("leadership was lost before the node began to accept writes"),
             },
             Order::HandOver(to, done) => {
                 // A transfer lets the successor win within this node's lease, so that must end first.
@@ -329,7 +348,7 @@ impl Shared {
 
     /// Asks Raft to let another node lead. No tenure may be open.
     async fn hand_over(&self, to: NodeId) {
-        tracing::info!(node = to, "handing the lead over");
+        tracing::info!(node = to, "transferring leadership");
         let term = self.metrics(|metrics| metrics.current_term);
         *lock(&self.handed_over) = Some((term, Instant::now()));
         // The monitor reports a Raft that has stopped.

@@ -55,6 +55,7 @@ impl Backlog {
                 made,
             }),
         }
+        assert!(self.marks.len() <= MARKS_MAX, "the marks are bounded");
     }
 
     /// Returns the replication lag of this node's cores, given that they have applied the Raft entries up to `applied`.

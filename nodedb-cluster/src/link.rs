@@ -146,6 +146,11 @@ impl Link {
     /// Creates a link between the Raft log and cores whose WALs hold all entries up to `index`. `sequence` is the leader's
     /// tenure and sequence number as of that entry.
     pub fn new(ends: RaftEnds, clock: Arc<Clock>, index: u64, sequence: Sequence) -> Link {
+        assert_eq!(
+            ends.deliveries.len(),
+            ends.replica.cores.len(),
+            "each core has a ring"
+        );
         Link {
             delivered: vec![0; ends.deliveries.len()],
             ends,
@@ -223,6 +228,7 @@ impl Link {
     /// [`Link::has_room`] must hold.
     pub fn feed(&mut self, index: u64, command: Option<&Command>) {
         assert_eq!(index, self.fed + 1, "entries are fed in order");
+        assert!(self.has_room(), "the caller checked for room");
         self.fed = index;
         let mut unapplied = Unapplied {
             index,
@@ -315,6 +321,10 @@ impl Link {
     }
 
     fn deliver(&mut self, core: usize, index: Option<u64>, delivery: Delivery) {
+        assert!(
+            index.is_none_or(|index| index >= self.delivered[core]),
+            "a core gets entries in order"
+        );
         let pushed = self.ends.deliveries[core].push(delivery);
         assert!(pushed.is_ok(), "the ring had room");
         self.delivered[core] = index.unwrap_or(self.delivered[core]);
@@ -346,6 +356,19 @@ impl Link {
             self.unapplied_bytes -= entry.bytes;
             self.closed = self.closed.max(entry.closed);
         }
+        assert!(
+            self.resumable <= applied,
+            "delivery resumes at an applied entry"
+        );
+        assert_eq!(
+            applied + self.unapplied.len() as u64,
+            self.fed,
+            "each fed entry is applied or waits"
+        );
+        assert!(
+            !self.unapplied.is_empty() || self.unapplied_bytes == 0,
+            "applied entries hold no bytes"
+        );
     }
 
     /// Starts a tenure as leader, and returns its first Raft entry. A link has only one tenure. `id` is random, and
@@ -431,6 +454,14 @@ impl Link {
         if !is_due || self.ends.replica.is_over() {
             return None;
         }
+        assert!(
+            tenure.in_flight.len() < IN_FLIGHT_MAX,
+            "entries in flight are bounded"
+        );
+        assert!(
+            tenure.gathered.is_empty() || tenure.gathered_counts.iter().any(|n| *n > 0),
+            "gathered records belong to proposals"
+        );
         let mut counts = vec![0; self.delivered.len()];
         let body = match std::mem::take(&mut tenure.wants_check) {
             true => Body::Check,

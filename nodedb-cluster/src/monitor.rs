@@ -115,7 +115,7 @@ async fn poll(shared: Arc<Shared>, node: NodeId) {
                     Some((status, Instant::now()));
                 shared.refresh_view();
                 if failure.take().is_some() {
-                    tracing::info!(node, "a node answers again");
+                    tracing::info!(node, "a node is reachable again");
                 }
             }
             Ok(Response::Removed) => {
@@ -165,6 +165,7 @@ async fn truncate_log(shared: &Shared, members: &[Member], bytes_max: u64) {
     let unneeded = holds.limit(unneeded, || removable(log.excess(room())));
     // A Raft that has stopped is noticed by the caller.
     if let last @ 1.. = removable(unneeded) {
+        assert!(last <= saved, "only entries that the WALs hold are purged");
         let _ = trigger.purge_log(last).await;
     }
     if lock(&shared.resumable).index() > saved {
@@ -221,6 +222,6 @@ async fn change_members(shared: Arc<Shared>, committed: u64) {
     if let Some(learner) = members.iter().find(has_caught_up)
         && change(&shared, ChangeMembers::AddVoterIds([learner.id].into())).await
     {
-        tracing::info!(node = learner.id, "a node has caught up and votes");
+        tracing::info!(node = learner.id, "a node has caught up and is now a voter");
     }
 }

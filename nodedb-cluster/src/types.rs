@@ -41,6 +41,22 @@ impl Position {
         self.log_id.map_or(0, |id| id.index)
     }
 
+    /// Fails with `InvalidData` unless `entry` can follow this position: it has the next index, and no earlier term. Entries
+    /// come from the disk and from other nodes, so this is not an assertion.
+    pub fn check_next(&self, entry: &Entry) -> io::Result<()> {
+        let index = self.index() + 1;
+        if entry.log_id.index != index {
+            return Err(invalid(format!("entry {index} of the Raft log is missing")));
+        }
+        let term = entry.log_id.leader_id.term;
+        if self.log_id.is_some_and(|last| term < last.leader_id.term) {
+            return Err(invalid(format!(
+                "entry {index} of the Raft log has a lower term than the entry before it"
+            )));
+        }
+        Ok(())
+    }
+
     /// Advances the position to `entry`, the next entry of the log. The caller must update `sequence`.
     pub fn advance(&mut self, entry: &Entry) {
         self.log_id = Some(entry.log_id);

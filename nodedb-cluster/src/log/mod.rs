@@ -152,9 +152,20 @@ impl State {
             self.put(&start, progress, writes);
         }
         let (segment, offset) = (self.segment, self.bytes);
+        let is_start = matches!(record, Record::Start { .. });
+        assert_eq!(offset == 0, is_start, "a segment has one start record");
         let same = writes.pop_if(|write| write.segment == segment);
         let (at, bytes) = same.map_or((offset, Vec::new()), |write| (write.offset, write.bytes));
+        assert_eq!(
+            at as usize + bytes.len(),
+            offset as usize,
+            "records are adjacent"
+        );
         let synced = Some(progress.synced()).filter(|(of, _)| *of == segment);
+        assert!(
+            synced <= Some((segment, offset)),
+            "a record names only earlier bytes as synced"
+        );
         let bytes = segment::put(record, synced.map_or(0, |(_, bytes)| bytes), bytes);
         self.bytes = at + bytes.len() as u32;
         writes.push(Write {
@@ -321,10 +332,24 @@ impl RaftLog {
         let mut writes = Vec::new();
         for entry in entries {
             let place = state.put(&Record::Entry(entry.clone()), &self.0.progress, &mut writes);
+            let previous = state.places.back().map(|last| (last.segment, last.offset));
+            assert!(
+                previous < Some((place.segment, place.offset)),
+                "entries are stored in order"
+            );
             state.push(entry.log_id, place);
             state.cache_bytes += state.cost(entry.log_id.index);
             state.cache.push_back(entry);
         }
+        assert!(
+            state.cache.len() <= state.places.len(),
+            "a cached entry is in the log"
+        );
+        assert_eq!(
+            state.cache.is_empty(),
+            state.cache_bytes == 0,
+            "the cache counts its bytes"
+        );
         let synced = self.0.progress.synced();
         while state.cache_bytes > CACHE_BYTES_MAX {
             let place = state.place(state.cached_from());
@@ -355,6 +380,7 @@ impl RaftLog {
         let kept = state.places.get(next as usize);
         let kept = kept.map_or(state.segment, |place| place.segment);
         let count = state.places.partition_point(|place| place.segment < kept);
+        assert!(count as u64 <= next, "the index is rounded down");
         (count > 0).then(|| state.first + count as u64 - 1)
     }
 
@@ -367,8 +393,12 @@ impl RaftLog {
             for index in range.start.max(state.first)..range.end.min(state.end()) {
                 let place = state.place(index);
                 match index.checked_sub(state.cached_from()) {
-                    Some(at) => cached.push(state.cache[at as usize].clone()),
-                    None => on_disk.push(place),
+                    Some(at) => {
+                        let entry = &state.cache[at as usize];
+                        assert_eq!(entry.log_id.index, index, "the cache has no gaps");
+                        cached.push(entry.clone());
+                    }
+                    None => on_disk.push((index, place)),
                 }
                 bytes += u64::from(place.bytes);
                 if bytes >= bytes_max {
@@ -392,16 +422,19 @@ impl RaftLog {
     }
 }
 
-fn read_places(dir: &Path, places: &[Place]) -> io::Result<Vec<Entry>> {
+/// Reads entries from their segments. Fails with `InvalidData` unless each place holds the entry with the given index.
+fn read_places(dir: &Path, places: &[(u64, Place)]) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::with_capacity(places.len());
-    for places in places.chunk_by(|a, b| a.segment == b.segment) {
-        let (first, last) = (places[0], places[places.len() - 1]);
+    for places in places.chunk_by(|(_, a), (_, b)| a.segment == b.segment) {
+        let (first, last) = (places[0].1, places[places.len() - 1].1);
         let path = segment::path(dir, first.segment);
         let mut bytes = vec![0; (last.offset + last.bytes - first.offset) as usize];
         File::open(&path)?.read_exact_at(&mut bytes, u64::from(first.offset))?;
-        for place in places {
+        for (index, place) in places {
             match segment::get(&bytes[(place.offset - first.offset) as usize..])? {
-                Some((Record::Entry(entry), _)) => entries.push(entry),
+                Some((Record::Entry(entry), _)) if entry.log_id.index == *index => {
+                    entries.push(entry)
+                }
                 _ => return Err(invalid(format!("{} is damaged", path.display()))),
             }
         }

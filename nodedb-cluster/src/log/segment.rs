@@ -82,6 +82,10 @@ pub fn put(record: &Record, synced: u32, mut out: Vec<u8>) -> Vec<u8> {
     bytes[16..20].copy_from_slice(&synced.to_le_bytes());
     let crc = crc32c::crc32c(&bytes[8..]);
     bytes[4..8].copy_from_slice(&crc.to_le_bytes());
+    debug_assert!(
+        whole(bytes).is_some(),
+        "a record passes the reader's checks"
+    );
     out
 }
 

@@ -165,6 +165,15 @@ async fn a_start_finds_what_was_appended_truncated_and_purged() {
     assert_eq!(log.marks().vote, Some(Vote::new(2, 3)));
 }
 
+#[test]
+fn a_committed_entry_has_the_next_index_and_no_lower_term() {
+    let mut position = Position::default();
+    position.advance(&entry(2, 5, 0));
+    let follows = |(term, index)| position.check_next(&entry(term, index, 0)).is_ok();
+    assert_eq!([(2, 6), (3, 6)].map(follows), [true; 2]);
+    assert_eq!([(2, 5), (2, 7), (1, 6)].map(follows), [false; 3]);
+}
+
 /// A log of five entries, and where each of them is.
 async fn five() -> (Folder, Vec<usize>) {
     let folder = Folder::new();

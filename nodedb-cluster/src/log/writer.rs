@@ -82,6 +82,14 @@ impl Writer {
     fn write(&mut self, batch: &[Job]) -> io::Result<()> {
         let mut end = None;
         for write in batch.iter().flat_map(|job| &job.writes) {
+            let (segment, bytes) = self.progress.synced();
+            let previous = end.unwrap_or(u64::from(segment) << 32 | u64::from(bytes));
+            let start = u64::from(write.segment) << 32 | u64::from(write.offset);
+            assert!(start >= previous, "records are never overwritten");
+            assert!(
+                start == previous || write.offset == 0,
+                "a segment has no gaps"
+            );
             if write.offset == 0 {
                 // The new segment says where this one ends.
                 self.sync()?;
@@ -99,6 +107,10 @@ impl Writer {
             self.progress.synced.store(end, Ordering::Release);
         }
         for &segment in batch.iter().flat_map(|job| &job.remove) {
+            assert!(
+                segment < self.progress.synced().0,
+                "the current segment is never removed"
+            );
             fs::remove_file(segment::path(&self.dir, segment))?;
             self.with_space(|| File::open(&self.dir))?.sync_all()?;
         }

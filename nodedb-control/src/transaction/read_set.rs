@@ -151,6 +151,7 @@ impl Reads {
     /// Empties the read set and returns it as set queries. `shards` is the number of shards in the data directory.
     pub fn take(&self, shards: u16) -> Vec<Arc<SetQuery>> {
         let all = self.0.take();
+        assert!(all.sets.len() <= READS_MAX, "the read set is bounded");
         let whole = all.whole.into_iter();
         let whole = whole.map(|id| Arc::new(SetQuery::count(id, Vec::new(), SetExpr::All)));
         let keys = all.keys.into_iter().map(|(id, keys)| {

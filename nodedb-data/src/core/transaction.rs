@@ -138,7 +138,8 @@ struct Preparing<'a> {
 
 impl<'a> Preparing<'a> {
     fn new(state: &'a State, transaction: &'a Transaction) -> Preparing<'a> {
-        transaction.stage.set(Stage::Preparing);
+        let previous = transaction.stage.replace(Stage::Preparing);
+        assert_eq!(previous, Stage::Staging, "a transaction is prepared once");
         Preparing { state, transaction }
     }
 }
@@ -537,6 +538,11 @@ impl State {
         self.log_prepare(transaction, dependencies, &parts, &prepare.participants)
             .await?;
         self.flushed(transaction).await?;
+        assert_eq!(
+            transaction.stage.get(),
+            Stage::Preparing,
+            "no other request changes the stage during a Prepare"
+        );
         Ok(None)
     }
 

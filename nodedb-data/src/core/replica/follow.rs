@@ -45,6 +45,10 @@ impl State {
         index: u64,
         entry: Bytes,
     ) -> Result<()> {
+        assert!(
+            !replication.is_leading.get(),
+            "a core that has led never follows"
+        );
         while replication.unapplied_bytes.get() > REPLICA_UNAPPLIED_BYTES_MAX {
             self.until_advanced(replication).await;
         }

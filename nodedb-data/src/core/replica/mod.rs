@@ -225,7 +225,7 @@ impl State {
         for work in proposed.iter() {
             work.ticket.finish(Err(Failure::new(
                 SqlState::StatementCompletionUnknown,
-                "the node has lost the lead; the write may or may not be committed",
+                "this node is no longer the leader; the write may or may not be committed",
             )));
         }
         replication.advanced.notify();
@@ -276,6 +276,7 @@ impl State {
     }
 
     fn commit(&self, replication: &Replication, index: u64, appends: u32) {
+        assert!(replication.is_leading.get(), "only a leader has proposals");
         for _ in 0..appends {
             let work = replication.proposed.borrow_mut().pop_front();
             let mut work = work.expect("only proposals are committed");
@@ -291,6 +292,8 @@ impl State {
 
     /// All work of an entry is among the committed.
     fn end_entry(&self, replication: &Replication, index: u64, decisions: Vec<(TxnId, CommitTs)>) {
+        let previous = replication.unapplied.borrow().back().map(|last| last.index);
+        assert!(previous <= Some(index), "entries are delivered in order");
         replication.unapplied.borrow_mut().push_back(Unapplied {
             index,
             works: replication.works_committed.get(),
@@ -319,6 +322,10 @@ impl State {
 
     /// Updates the replication progress after the apply task has applied one append with `bytes` of records.
     pub fn note_work_applied(&self, replication: &Replication, bytes: usize) {
+        assert!(
+            replication.works_applied.get() < replication.works_committed.get(),
+            "only committed records are applied"
+        );
         replication.unapplied_bytes.update(|all| all - bytes);
         replication.works_applied.update(|works| works + 1);
         self.publish_applied(replication);
@@ -348,7 +355,8 @@ impl State {
             let has_inherited = |had| had && in_doubt.is_prepared_before(self.chain());
             replication.has_inherited.update(has_inherited);
         }
-        progress.applied.store(index, Ordering::SeqCst);
+        let previous = progress.applied.swap(index, Ordering::SeqCst);
+        assert!(previous <= index, "the applied index only advances");
     }
 
     /// Waits until all committed work is applied.
