@@ -1,11 +1,10 @@
 """Reads the atlas data set and knows how it looks in SQL."""
 
-from pathlib import Path
-
 import numpy as np
 import pyarrow.parquet as pq
 
 from model import COLUMNS, DIMENSIONS, vector_text
+from outside_data import atlas_file
 
 CREATE = """CREATE COLLECTION packages (
   id BIGINT PRIMARY KEY, name TEXT NOT NULL, section TEXT, priority TEXT, installed_kib BIGINT,
@@ -24,9 +23,9 @@ INDEXES = [
 COPY = f"COPY packages ({', '.join(COLUMNS)}) FROM STDIN"
 
 
-def read_packages(folder, limit=None):
+def read_packages(data, limit=None):
     """The rows as dicts. A limit takes every n-th row, so that all kinds of rows stay."""
-    table = pq.read_table(Path(folder) / "packages.parquet")
+    table = pq.read_table(atlas_file(data, "packages"))
     if limit and limit < table.num_rows:
         table = table.take([i * table.num_rows // limit for i in range(limit)])
     vectors = _vectors(table["embedding"])
@@ -37,9 +36,9 @@ def read_packages(folder, limit=None):
     return rows
 
 
-def read_questions(folder):
+def read_questions(data):
     """The embeddings of texts that are not in the set, as float32 rows."""
-    return _vectors(pq.read_table(Path(folder) / "queries.parquet")["embedding"])
+    return _vectors(pq.read_table(atlas_file(data, "queries"))["embedding"])
 
 
 def _vectors(column):

@@ -26,6 +26,7 @@ import networkx as nx
 import psycopg
 import pyarrow.parquet as pq
 
+import outside_data
 from server import Server
 
 KEY_TYPES = {
@@ -118,7 +119,9 @@ class Run:
         )
 
     def graphalytics(self):
-        folder = Path(self.options.data) / "suites/graphalytics"
+        folder = outside_data.find(self.options.data, "suites/graphalytics", "get the validation graphs of github.com/ldbc/ldbc_graphalytics")
+        if not folder:
+            return
         for kind in ["dir", "undir"]:
             example = folder / f"example/example-{kind}ected"
             answers = {name: Path(f"{example}-{name.upper()}") for name in ["bfs", "wcc", "sssp", "pr", "cdlp", "lcc"]}
@@ -196,7 +199,7 @@ class Run:
         self.ask("louvain('g', weight => 'w')", "community")
 
     def atlas(self, count):
-        table = pq.read_table(Path(self.options.data) / "data/atlas/depends.parquet").to_pylist()[:count]
+        table = pq.read_table(outside_data.atlas_file(self.options.data, "depends")).to_pylist()[:count]
         weights = {"depends": 1.0, "recommends": 2.0, "suggests": 4.0}
         edges = [(row["from_name"], row["to_name"], weights[row["kind"]]) for row in table]
         graph = nx.MultiDiGraph()
@@ -289,7 +292,7 @@ class Run:
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--ndb", required=True)
-    parser.add_argument("--data", default=os.environ.get("NODEDB_TEST_DATA"), required="NODEDB_TEST_DATA" not in os.environ)
+    parser.add_argument("--data", default=os.environ.get("NODEDB_TEST_DATA"))
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--graphs", type=int, default=120, help="random graphs for each server")
     parser.add_argument("--cores", default="1,2,4", help="one server for each; the first also gets the data sets")

@@ -4,7 +4,7 @@
     oracle.py run --pg HOST:PORT --http HOST:PORT        uses one that runs (and is empty)
 
     --seed N --variants N --rows N     which variants, how many, over how many packages
-    --data DIR                         the data sets (default: NODEDB_TEST_DATA)
+    --data DIR                         the test data (default: NODEDB_TEST_DATA); without it, the demo's extract
     --channels a,b                     of extended, simple, psql, http, sdk (default: all there are)
     --keep DIR                         keep the server's data there
 
@@ -45,12 +45,11 @@ class Run:
 
     def __init__(self, options):
         self.options = options
-        folder = os.path.join(options.data, "data", "atlas")
-        self.packages = atlas.read_packages(folder, options.rows)
+        self.packages = atlas.read_packages(options.data, options.rows)
         self.model = Model(len(self.packages) + SPARE_ROWS)
         for row in self.packages:
             self.model.put(row)
-        self.questions = atlas.read_questions(folder)
+        self.questions = atlas.read_questions(options.data)
         self.generator = Generator(options.seed, self.model, self.questions)
         self.channels, self.asks = [], []
         self.passed = self.failed = self.writes = 0
@@ -214,8 +213,6 @@ def main():
     one.add_argument("--data", default=os.environ.get("NODEDB_TEST_DATA"))
     one.add_argument("--keep")
     options = parser.parse_args()
-    if not options.data:
-        parser.error("--data or NODEDB_TEST_DATA must name the folder of the data sets")
     if not options.ndb and not (options.pg and options.http):
         parser.error("--ndb, or --pg and --http, must say which server to ask")
     run = Run(options)

@@ -29,6 +29,7 @@ import psycopg
 import pyarrow.parquet as pq
 
 from channels import address
+from outside_data import atlas_file
 from server import Server
 
 K = 10
@@ -50,7 +51,7 @@ class Embeddings:
 
     @staticmethod
     def of_atlas(data, seed, dimensions=None):
-        column = pq.read_table(f"{data}/data/atlas/packages.parquet", columns=["embedding"])["embedding"]
+        column = pq.read_table(atlas_file(data, "packages"), columns=["embedding"])["embedding"]
         flat = column.combine_chunks().flatten().to_numpy(zero_copy_only=False)
         return Embeddings(flat.reshape(len(column), -1)[:, :dimensions].astype(np.float32), seed)
 
@@ -298,8 +299,6 @@ def main():
     parser.add_argument("--recall", type=float, default=0.98)
     parser.add_argument("--cost", action="store_true")
     options = parser.parse_args()
-    if not options.data and not options.vectors:
-        parser.error("--data or NODEDB_TEST_DATA must name the folder of the data sets")
     folder = tempfile.mkdtemp(prefix="ndb-vectors-")
     run = Run(options, folder)
     try:

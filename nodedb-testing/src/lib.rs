@@ -1,9 +1,10 @@
-//! The test level and the record of skipped tests. Only a dev-dependency.
+//! The test level, the suites of other projects, and the record of skipped tests. Only a dev-dependency.
 //!
 //! `cargo test --workspace` runs the quick level: every kind of test, with fewer random cases,
 //! crash points and kills. `NODEDB_TEST_LEVEL=full` runs everything, and `.ci/run` sets it.
 
 use std::io::Write;
+use std::path::PathBuf;
 
 /// Whether `NODEDB_TEST_LEVEL` selects the full level. Panics on an unknown level.
 pub fn is_full() -> bool {
@@ -30,10 +31,25 @@ pub fn core_counts() -> Vec<u16> {
     by_level(vec![2], vec![1, 2, 4])
 }
 
+/// Returns the folder of another project's test suite, `suites/{name}` in the folder that `NODEDB_TEST_DATA` names.
+///
+/// If it is missing, this records a skip that names `source`, the public place of the files, and returns `None`.
+pub fn suite(name: &str, source: &str) -> Option<PathBuf> {
+    let path = format!("suites/{name}");
+    let folder = std::env::var_os("NODEDB_TEST_DATA")
+        .map(|data| PathBuf::from(data).join(&path))
+        .filter(|folder| folder.is_dir());
+    if folder.is_none() {
+        let reason = format!("get {source}; see oracles/README.md#test-data");
+        skip(&path, &reason);
+    }
+    folder
+}
+
 /// Reports that a test did not run because something is missing on this machine.
 ///
 /// `.ci/run` collects the names in the file `NODEDB_TEST_SKIPS`, and fails for a name that is not
-/// in `.ci/skips`.
+/// in `.ci/skips`. Missing test data is recorded by [`suite`].
 pub fn skip(name: &str, reason: &str) {
     // The test harness would capture `eprintln!` and discard it.
     let _ = writeln!(std::io::stderr(), "skipped: {name}: {reason}");

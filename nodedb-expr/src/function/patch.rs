@@ -285,11 +285,10 @@ mod tests {
     /// The public suite of JSON patch, where it is at hand.
     #[test]
     fn json_patches_follow_their_suite() {
-        let Some(data) = std::env::var_os("NODEDB_TEST_DATA") else {
-            eprintln!("skipped: NODEDB_TEST_DATA is not set");
+        let source = "the files of github.com/json-patch/json-patch-tests";
+        let Some(folder) = nodedb_testing::suite("json_patch", source) else {
             return;
         };
-        let folder = std::path::PathBuf::from(data).join("suites/json_patch");
         let mut cases = 0;
         for file in ["tests.json", "spec_tests.json"] {
             let suite = std::fs::read_to_string(folder.join(file)).expect(file);

@@ -491,8 +491,6 @@ pub fn value(written: &str) -> std::result::Result<Field<'static>, &'static str>
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
-
     use base64::Engine as _;
     use base64::engine::general_purpose::STANDARD;
     use serde_json::Value as Json;
@@ -587,12 +585,11 @@ mod tests {
     /// InfluxDB's own cases, where the public suites are at hand.
     #[test]
     fn the_public_suite_is_met() {
-        let data = std::env::var_os("NODEDB_TEST_DATA").map(PathBuf::from);
-        let file = data.map(|data| data.join("suites/line_protocol/corpus_200.json"));
-        let Some(suite) = file.and_then(|file| std::fs::read(file).ok()) else {
-            eprintln!("skipped: the public suites are not at hand");
+        let source = "the corpus of github.com/influxdata/line-protocol";
+        let Some(folder) = nodedb_testing::suite("line_protocol", source) else {
             return;
         };
+        let suite = std::fs::read(folder.join("corpus_200.json")).expect("the corpus");
         let suite: Json = serde_json::from_slice(&suite).expect("JSON");
         let cases = suite["decode"].as_object().expect("cases");
         assert!(!cases.is_empty());

@@ -21,7 +21,7 @@ mod script;
 
 use std::path::{Path, PathBuf};
 
-use nodedb_testing::{is_full, skip};
+use nodedb_testing::{is_full, suite};
 
 use channel::Protocol;
 use run::{Known, Report};
@@ -104,7 +104,8 @@ fn sample(files: &[PathBuf], first: usize) -> Vec<PathBuf> {
 
 #[test]
 fn risinglight_files() {
-    let Some(folder) = suite("risinglight/sql") else {
+    let source = "tests/sql of github.com/risinglightdb/risinglight";
+    let Some(folder) = suite("risinglight/sql", source) else {
         return;
     };
     let known =
@@ -114,15 +115,4 @@ fn risinglight_files() {
     report.unused(&known, &files);
     report.assert_clean();
     run_files(&sample(&files, 0), 4, Protocol::Http, &known).assert_clean();
-}
-
-/// The folder of a public suite, or a noted skip where it is not at hand.
-fn suite(name: &str) -> Option<PathBuf> {
-    let folder = std::env::var_os("NODEDB_TEST_DATA")
-        .map(|data| PathBuf::from(data).join("suites").join(name))
-        .filter(|folder| folder.is_dir());
-    if folder.is_none() {
-        skip("slt-risinglight", "the public suites are not at hand");
-    }
-    folder
 }
