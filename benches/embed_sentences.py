@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Makes real vectors for `vectors.py`: embeddings of sentences by all-MiniLM-L6-v2, on one thread.
 
-The sentences are a random sample of the short lines of a text file. The result is a numpy file of unit vectors with 384
-dimensions, in random order.
+The sentences are a random sample of the short lines of a text file, such as `sents.txt` of `make_corpus.py`. The result
+is a numpy file of unit vectors with 384 dimensions, in random order.
 
     pip install onnxruntime 'tokenizers<0.23' huggingface_hub numpy
     python3 benches/embed_sentences.py sentences.txt sentences.npy [--count 101000]

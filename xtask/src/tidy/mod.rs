@@ -15,6 +15,7 @@ mod graph;
 mod layers;
 mod lexer;
 mod modules;
+mod outside;
 mod ratchets;
 mod sql_text;
 mod tree;
@@ -70,6 +71,7 @@ const RULES: &[(&str, Rule)] = &[
     ("words", words::check),
     ("terms", words::terms),
     ("declarations", words::declarations),
+    ("paths outside", outside::check),
     ("links", docs::check),
     ("length of the map", docs::length),
 ];
