@@ -1,7 +1,7 @@
 """A stored definition keeps the object that a string literal in it names (S3), and then dumps and loads (C1).
 
-A case combines a kind of definition, a literal such as `'t'::regclass`, a place of the named object, and a schema change
-of that object. The server may refuse the definition or the change. After an accepted change the definition must be gone,
+A case combines a kind of definition, a literal such as `'t'::regclass` with or without its cast, a place of the named
+object, and a schema change of that object. The server may refuse the definition or the change. After an accepted change the definition must be gone,
 or must still mean the same object under any search path.
 At the end the database is dumped and loaded, and the copy is asked too.
 """
@@ -21,11 +21,11 @@ import psycopg
 from server import Server
 
 # The statements that define `{h}` with the expression `{e}`, and a query whose value is the OID that it stands for.
-# A definition that cannot return the OID compares it with `{oid}`.
+# A definition that cannot return the OID compares it with `{oid}`: `{equals}` follows the value that it compares.
 DEFINITIONS = {
-    "check": ("CREATE TABLE {h} (v int8 CHECK (v = {e}))", "INSERT INTO {h} VALUES ({oid}) RETURNING v"),
+    "check": ("CREATE TABLE {h} (v int8 CHECK (v{equals}))", "INSERT INTO {h} VALUES ({oid}) RETURNING v"),
     "default": ("CREATE TABLE {h} (v int8 DEFAULT {e})", "INSERT INTO {h} DEFAULT VALUES RETURNING v"),
-    "domain check": ("CREATE DOMAIN {h} AS int8 CHECK (VALUE = {e})", "SELECT {oid}::{h}::int8"),
+    "domain check": ("CREATE DOMAIN {h} AS int8 CHECK (VALUE{equals})", "SELECT {oid}::{h}::int8"),
     "domain default": (
         "CREATE DOMAIN {h}_d AS int8 DEFAULT {e}; CREATE TABLE {h} (v {h}_d)",
         "INSERT INTO {h} DEFAULT VALUES RETURNING v::int8",
@@ -37,12 +37,12 @@ DEFINITIONS = {
     ),
     "policy": (
         "CREATE TABLE {h} (v int8); ALTER TABLE {h} ENABLE ROW LEVEL SECURITY; GRANT ALL ON {h} TO clerk; "
-        "CREATE POLICY p ON {h} USING (v = {e})",
+        "CREATE POLICY p ON {h} USING (v{equals})",
         "SET LOCAL ROLE clerk; INSERT INTO {h} VALUES ({oid}) RETURNING v",
     ),
     "trigger": (
         "CREATE TABLE {h} (v int8); "
-        "CREATE TRIGGER g BEFORE INSERT ON {h} FOR EACH ROW WHEN (NEW.v <> {e}) EXECUTE FUNCTION public.skip()",
+        "CREATE TRIGGER g BEFORE INSERT ON {h} FOR EACH ROW WHEN (NOT NEW.v{equals}) EXECUTE FUNCTION public.skip()",
         "INSERT INTO {h} VALUES ({oid}) RETURNING v",
     ),
     "body": ("CREATE FUNCTION {h}() RETURNS int8 RETURN {e}", "SELECT {h}()"),
@@ -70,6 +70,11 @@ CHANGES = {
     "rename": "ALTER {kind} {o} RENAME TO {name}_new",
     "move": "ALTER {kind} {o} SET SCHEMA elsewhere",
 }
+# The texts of `{e}` and `{equals}`. In the second pair, only binding tells that the string is a name.
+SPELLINGS = {
+    "cast": ("'{name}'::{type}::oid::int8", " = '{name}'::{type}::oid::int8"),
+    "inferred": ("('{name}')::{type}::oid::int8", "::{type} = '{name}'"),
+}
 REFUSALS = {"0A000", "2BP01"}
 SETUP = """
 CREATE SCHEMA own; CREATE SCHEMA elsewhere; GRANT USAGE ON SCHEMA own, elsewhere TO clerk;
@@ -85,7 +90,8 @@ def all_cases():
             and (kind, change) not in [("index", "move"), ("role", "cascade")]
         )
         if is_possible:
-            yield definition, kind, schema, change
+            for spelling in SPELLINGS:
+                yield definition, kind, schema, change, spelling
 
 
 def is_accepted(connection, sql):
@@ -99,8 +105,9 @@ def is_accepted(connection, sql):
 
 
 class Case:
-    def __init__(self, number, definition, kind, schema, change):
-        self.title = f"{definition} with a {kind} in {schema}, then {change}"
+    def __init__(self, number, definition, kind, schema, change, spelling):
+        self.title = f"{definition} with a {kind} in {schema} ({spelling}), then {change}"
+        self.spelling = spelling
         self.definition, self.kind, self.schema, self.change = definition, kind, schema, change
         self.name, self.holder = f"o{number}", f"public.h{number}"
         self.literal = None
@@ -109,14 +116,14 @@ class Case:
         """Makes the definition and the change. Sets `literal` to the object's name if the definition must still work."""
         create, kind, registry, suffix = OBJECTS[self.kind]
         name = self.name if self.kind in GLOBAL else f"{self.schema}.{self.name}"
-        expression = f"'{self.name}{suffix}'::{registry}::oid::int8"
+        value, equals = (text.format(name=self.name + suffix, type=registry) for text in SPELLINGS[self.spelling])
         with psycopg.connect(url, autocommit=True, options="-c search_path=own,public") as author:
             if self.schema != "public":
                 # An object that the author does not mean.
                 author.execute(create.format(o=f"public.{self.name}", name=self.name))
             if not is_accepted(author, create.format(o=name, name=self.name)):
                 return
-            if not is_accepted(author, DEFINITIONS[self.definition][0].format(h=self.holder, e=expression)):
+            if not is_accepted(author, DEFINITIONS[self.definition][0].format(h=self.holder, e=value, equals=equals)):
                 return
             if self.schema == "pg_temp":
                 raise AssertionError("a permanent definition names a temporary object")

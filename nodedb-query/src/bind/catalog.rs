@@ -83,7 +83,7 @@ impl Binder<'_> {
                     return Ok(None);
                 };
                 let bound = self.expr(e)?;
-                self.registered(bound, registry, false).map(Some)
+                self.looked_up_as(bound, registry, false).map(Some)
             }
             _ => Ok(None),
         }

@@ -215,6 +215,8 @@ pub fn type_over(
 pub(super) struct Mode {
     /// Whether the query being bound will be stored as the definition of a view.
     pub is_view: bool,
+    /// Whether the text being bound is the condition of a new trigger.
+    pub is_trigger_condition: bool,
     /// Whether the definition is stored, so that its literals must mean the same in every session.
     pub is_stored: bool,
     /// Whether the text being bound is the stored definition of an existing view or policy. Its literals were checked when
@@ -374,8 +376,10 @@ impl Binder<'_> {
         if let Some(known) = self.defaults.get(&(collection.id, target)) {
             return Ok(known.clone());
         }
-        let bound = self.stored_default(text)?;
-        let bound = self.without_variables(|binder| binder.assigned(collection, target, bound))?;
+        let bound = self.unresolved(|binder| {
+            let bound = binder.stored_default(text)?;
+            binder.assigned(collection, target, bound)
+        })?;
         let place = (collection.id, target);
         self.defaults.insert(place, bound.clone());
         Ok(bound)

@@ -10,11 +10,13 @@ use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::registry::{LOOKUP, NAME};
 use nodedb_expr::function::{Argument, overloads};
 use nodedb_expr::rel::{Query, Rel};
+use nodedb_sql::print;
 use nodedb_types::name::OWN_TEMPORARY;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
+use super::resolve::string;
 use super::{Binder, type_of};
 use crate::catalog_tables::Lookup;
 
@@ -22,6 +24,16 @@ const TEXT: DataType = DataType::Text(None);
 
 fn text(value: impl Into<String>) -> Expr {
     Expr::Constant(Value::Text(value.into()), TEXT)
+}
+
+/// Whether an expression is a string literal, or an array constructor with one among its elements.
+fn has_name_literal(e: &ast::Expr) -> bool {
+    match e {
+        ast::Expr::Value(value) => value.clone().into_string().is_some_and(|own| own != "{}"),
+        ast::Expr::Nested(inner) => has_name_literal(inner),
+        ast::Expr::Array(array) => array.elem.iter().any(has_name_literal),
+        _ => false,
+    }
 }
 
 /// Strips the call that marks an expression as a `regclass` or similar type, and returns the plain OID expression.
@@ -52,11 +64,13 @@ impl Binder<'_> {
             let is_stored = self.routines.is_in_row_expression()
                 && matches!(&bound, Expr::Unknown(Unknown::Text(text, _)) if !text.contains(OWN_TEMPORARY));
             let session_path = is_stored.then(|| std::mem::take(&mut self.path));
-            match registry {
-                Registry::Relation => self.note_relation_literal(e),
-                _ => self.note_object_literal(registry, e),
-            }
-            let cast = self.registered(bound, registry, true);
+            let cast = match e {
+                ast::Expr::Value(_) => {
+                    self.note_object_literal(registry, e);
+                    self.looked_up_as(bound, registry, true)
+                }
+                _ => self.registered(bound, registry),
+            };
             if let Some(path) = session_path {
                 self.path = path;
             }
@@ -81,6 +95,12 @@ impl Binder<'_> {
         let oids = match type_of(&bound) {
             Some(DataType::Array(element)) if is_integer(element.into()) => bound,
             _ => {
+                if self.is_defining() && has_name_literal(e) {
+                    let name = registry.type_name();
+                    let what = format!("a literal of type {name}[] in a stored definition");
+                    let hint = format!("Cast each element, as in ARRAY['a'::{name}, 'b'::{name}].");
+                    return Err(Failure::unsupported(what).with_hint(hint));
+                }
                 let names = self.convert(bound, nodedb_expr::function::array::TEXTS, true)?;
                 self.call(
                     LOOKUP,
@@ -101,7 +121,7 @@ impl Binder<'_> {
         self.show_parameter(&e, Some(to));
         match to {
             _ if self.shown_as(&e) == Some(to) => Ok(e),
-            CatalogType::Registered(registry) => self.registered(e, registry, true),
+            CatalogType::Registered(registry) => self.registered(e, registry),
             CatalogType::Oid | CatalogType::Char | CatalogType::Name
                 if type_of(&e).is_none_or(|from| casts_on_assignment(from, to.computed_as())) =>
             {
@@ -112,9 +132,34 @@ impl Binder<'_> {
         }
     }
 
+    /// Whether the text being bound is about to be stored as a definition.
+    fn is_defining(&self) -> bool {
+        self.defines || self.resolver.is_some() || self.definition.is_trigger_condition
+    }
+
+    /// Converts a name or a number to an object identifier type such as `regclass`, where no cast is written on a literal.
+    ///
+    /// The catalog finds the literals of a definition by their casts (C1). So a definition that is stored with resolved
+    /// names gets the cast, and any other fails with 0A000.
+    pub(super) fn registered(&mut self, e: Expr, registry: Registry) -> Result<Expr> {
+        let Expr::Unknown(Unknown::Text(name, position)) = &e else {
+            return self.looked_up_as(e, registry, true);
+        };
+        let (name, position) = (name.clone(), *position);
+        let oid = self.looked_up_as(e, registry, true)?;
+        let is_name = name != "-" && name.trim().parse::<u32>().is_err();
+        if is_name && self.is_defining() && !self.note_inferred_cast(registry, &name, position)? {
+            let (literal, type_name) = (print::text(&string(&name)), registry.type_name());
+            let what = format!("a {type_name} literal without a cast in this definition");
+            let hint = format!("Write {literal}::{type_name}.");
+            return Err(Failure::unsupported(what).with_hint(hint));
+        }
+        Ok(oid)
+    }
+
     /// Converts a name or a number to an object identifier type such as `regclass`. An unknown name becomes NULL unless
-    /// `must_exist` is set.
-    pub(super) fn registered(
+    /// `must_exist` is set. A definition does not keep the object: see [`Binder::registered`].
+    pub(super) fn looked_up_as(
         &mut self,
         e: Expr,
         registry: Registry,
@@ -164,7 +209,7 @@ impl Binder<'_> {
         let is_name = matches!(e, Expr::Unknown(Unknown::Text(..)))
             || matches!(type_of(&e), Some(DataType::Text(_)));
         match self.registry_of(other) {
-            Some(registry) if is_name => self.registered(e, registry, true),
+            Some(registry) if is_name => self.registered(e, registry),
             _ => Ok(e),
         }
     }

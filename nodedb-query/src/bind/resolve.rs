@@ -140,17 +140,15 @@ impl Resolver {
         }
     }
 
-    /// Replaces the text of a recorded string literal. `position` is 0 if it is unknown. Returns false if the literal
+    /// Replaces a recorded string literal. `position` is 0 if it is unknown. Returns false if the literal
     /// cannot be identified uniquely, or if an existing definition is being rewritten for a rename.
-    pub(super) fn replace_literal(&mut self, text: &str, position: u32, new: String) -> bool {
+    pub(super) fn replace_literal(&mut self, text: &str, position: u32, new: Expr) -> bool {
         let noted = self.literals.get(text).into_iter().flatten();
         let mut found = noted.filter(|(_, own)| position == 0 || **own == position);
         let (Some((at, _)), None, None) = (found.next(), found.next(), &self.rename) else {
             return false;
         };
-        self.edits
-            .operands
-            .insert(*at, Expr::value(ast::Value::SingleQuotedString(new)));
+        self.edits.operands.insert(*at, new);
         true
     }
 
@@ -200,6 +198,11 @@ impl Resolver {
             _ => Some(vec![name]),
         }
     }
+}
+
+/// Builds a string literal.
+pub(super) fn string(text: &str) -> Expr {
+    Expr::value(ast::Value::SingleQuotedString(text.to_owned()))
 }
 
 /// Returns a copy of a view, updated for the rename of a relation or column that it reads.
@@ -382,48 +385,56 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Records that a string literal names a relation, as in `nextval('s')`. The stored literal is updated when the
-    /// relation is renamed, and is schema-qualified in a routine body. Does nothing if `written` is not a string literal.
-    pub(super) fn note_relation_literal(&mut self, written: &Expr) {
-        let (Some(_), Expr::Value(literal)) = (&self.resolver, written) else {
+    /// Records that a string literal names an object, as in `'t'::regtype` or `nextval('s')`. Does nothing if `written` is
+    /// not a string literal.
+    pub(super) fn note_object_literal(&mut self, registry: Registry, written: &Expr) {
+        let Expr::Value(value) = written else {
             return;
         };
-        let ast::Value::SingleQuotedString(text) = &literal.value else {
-            return;
+        let text = value.value.clone().into_string();
+        let stored = text.and_then(|text| self.stored_spelling(ObjectLiteral { registry, text }));
+        if let (Some(stored), Some(resolver)) = (stored, &mut self.resolver) {
+            resolver.edits.operands.insert(value.span.start, stored);
+        }
+    }
+
+    /// Records that a string literal without a cast names an object, so that it is stored with the cast. `position` is 0 if
+    /// it is unknown. Returns false if the literal cannot be rewritten.
+    pub(super) fn note_inferred_cast(
+        &mut self,
+        registry: Registry,
+        text: &str,
+        position: u32,
+    ) -> Result<bool> {
+        let literal = ObjectLiteral {
+            registry,
+            text: text.to_owned(),
         };
-        let (Ok((_, Some(name))), Some(resolver)) =
-            (self.named_relation(text, 0), &mut self.resolver)
-        else {
-            return;
-        };
+        let stored = self.stored_spelling(literal);
+        let cast = ObjectLiteral::cast(&stored.unwrap_or_else(|| string(text)), registry)?;
+        let resolver = self.resolver.as_mut();
+        Ok(resolver.is_some_and(|resolver| resolver.replace_literal(text, position, cast)))
+    }
+
+    /// The string that the definition being resolved stores for a literal, if that differs from what was written. It has
+    /// the object's schema where necessary, and follows the rename of a relation.
+    fn stored_spelling(&self, literal: ObjectLiteral) -> Option<Expr> {
+        let resolver = self.resolver.as_ref()?;
+        if literal.registry != Registry::Relation {
+            let stored_path = match resolver.qualifies_public {
+                true => Arc::new(SearchPath::of(Vec::new())),
+                false => Arc::default(),
+            };
+            return literal.respelled(&self.context.snapshot(), &self.path, &stored_path);
+        }
+        let name = self.named_relation(&literal.text, 0).ok()?.1?;
         let is_renamed = |rename: &&Rename| rename.table == name && rename.column.is_none();
         let name = match resolver.rename.as_ref().filter(is_renamed) {
             Some(rename) => rename.relation(),
             None if resolver.qualifies_public => name,
-            None => return,
+            None => return None,
         };
-        let text = Expr::value(ast::Value::SingleQuotedString(qualified(&name)));
-        resolver.edits.operands.insert(literal.span.start, text);
-    }
-
-    /// Records that a string literal names an object other than a relation, as in `'t'::regtype`. The stored literal is
-    /// schema-qualified where necessary. Does nothing if `written` is not a string literal.
-    pub(super) fn note_object_literal(&mut self, registry: Registry, written: &Expr) {
-        let (Some(resolver), Expr::Value(value)) = (&mut self.resolver, written) else {
-            return;
-        };
-        let Some(text) = value.value.clone().into_string() else {
-            return;
-        };
-        let stored_path = match resolver.qualifies_public {
-            true => Arc::new(SearchPath::of(Vec::new())),
-            false => Arc::default(),
-        };
-        let literal = ObjectLiteral { registry, text };
-        if let Some(stored) = literal.respelled(&self.context.snapshot(), &self.path, &stored_path)
-        {
-            resolver.edits.operands.insert(value.span.start, stored);
-        }
+        Some(string(&qualified(&name)))
     }
 
     /// Records that the dotted name `parts` resolves to `column` or to a field inside it. `qualifiers` is the number of

@@ -1,5 +1,6 @@
 //! Sequences in statements: how functions name them, and who may give a value to an identity column.
 
+use nodedb_expr::catalog::Registry;
 use nodedb_expr::catalog::lookup::AccessLookup;
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::oid::sequence_of_oid;
@@ -194,7 +195,7 @@ impl Binder<'_> {
         let Some((first, rest)) = arguments.split_first() else {
             return Ok(None);
         };
-        self.note_relation_literal(first);
+        self.note_object_literal(Registry::Relation, first);
         let sequence = match self.expr(first)? {
             Expr::Unknown(Unknown::Text(text, position)) => {
                 let oid = self.relation_oid(&text, position)?;

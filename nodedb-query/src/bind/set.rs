@@ -118,7 +118,7 @@ impl Binder<'_> {
         let value = Expr::column(id, returns);
         match name {
             "unnest" => self.convert(value, element, true),
-            ANCESTORS => self.registered(value, Registry::Relation, true),
+            ANCESTORS => self.registered(value, Registry::Relation),
             _ => Ok(value),
         }
     }
@@ -190,7 +190,7 @@ impl Binder<'_> {
         if name == ANCESTORS {
             let registered = arguments
                 .into_iter()
-                .map(|e| self.registered(e, Registry::Relation, true))
+                .map(|e| self.registered(e, Registry::Relation))
                 .collect::<Result<_>>()?;
             let all = self.call(PARTITION_ANCESTORS, registered, Span::empty())?;
             return Ok(self.unnested(all)?.0);

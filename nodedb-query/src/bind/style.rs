@@ -14,6 +14,7 @@ use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::Binder;
+use super::resolve::string;
 
 const TEXT: DataType = DataType::Text(None);
 
@@ -84,7 +85,7 @@ impl Binder<'_> {
             format_in(value, &Style::in_zone(style.zone.clone()), &mut fixed);
             self.resolver
                 .as_mut()
-                .is_some_and(|resolver| resolver.replace_literal(text, position, fixed))
+                .is_some_and(|resolver| resolver.replace_literal(text, position, string(&fixed)))
         });
         if is_same || is_replaced {
             return own;

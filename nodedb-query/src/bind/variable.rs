@@ -342,7 +342,7 @@ impl Binder<'_> {
             }
             (Shape::Registered(registry), None) => {
                 let name = self.parameter_for(slot, None, DataType::Text(None));
-                self.registered(name, registry, true)
+                self.registered(name, registry)
             }
         }
     }

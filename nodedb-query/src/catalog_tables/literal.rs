@@ -9,9 +9,10 @@ use nodedb_expr::catalog::lookup::NameLookup;
 use nodedb_expr::catalog::{CatalogType, Registry};
 use nodedb_expr::name::{qualified, relation_name};
 use nodedb_expr::type_name::catalog_type;
-use nodedb_sql::parse;
-use nodedb_types::RelationName;
+use nodedb_sql::build::Sql;
+use nodedb_sql::{parse, sql};
 use nodedb_types::name::SearchPath;
+use nodedb_types::{RelationName, Result};
 use sqlparser::ast::{self, Expr};
 use sqlparser::tokenizer::Location;
 
@@ -60,6 +61,12 @@ impl ObjectLiteral {
         };
         let text = value.value.clone().into_string()?;
         Some((value.span.start, ObjectLiteral { registry, text }))
+    }
+
+    /// Casts a string literal to an object identifier type, so that [`ObjectLiteral::all_in`] finds it in a stored text.
+    pub fn cast(string: &Expr, registry: Registry) -> Result<Expr> {
+        let to = Sql::catalog_type(CatalogType::Registered(registry));
+        sql!("{}::{}", Sql::expression(string), to).expr()
     }
 
     /// The OID of the object that the literal names under a search path, if there is one.

@@ -4,15 +4,14 @@ use std::collections::BTreeSet;
 
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::user_type::Declared;
-use nodedb_sql::build::Sql;
+use nodedb_query::ObjectLiteral;
 use nodedb_sql::name::fold;
 use nodedb_sql::query::names_in;
-use nodedb_sql::sql;
 use nodedb_sql::statement::table::{
     ColumnClause, ColumnDefinition, Constraint, ConstraintKind, CreateTable,
 };
 use nodedb_sql::stored::stored_expression;
-use nodedb_types::datatype::{CatalogType, Registry};
+use nodedb_types::datatype::CatalogType;
 use nodedb_types::properties::TableProperties;
 use nodedb_types::schema::{AtCommit, Check, DOCUMENT, check_width};
 use nodedb_types::{
@@ -381,10 +380,14 @@ pub(super) fn set_key(key: &mut Vec<usize>, columns: Vec<usize>, table: &str) ->
 /// because it overrides the domain's default.
 pub fn default_of(column: &Column, value: &Expr, catalog: &Snapshot) -> Result<Option<String>> {
     // With its cast, a name is known to be one: dumps write its schema, and put its relation first.
-    let is_name = column.shown_as == Some(CatalogType::Registered(Registry::Relation))
-        && matches!(value, Expr::Value(own) if own.clone().into_string().is_some());
-    let cast = is_name.then(|| sql!("{}::regclass", Sql::expression(value)).expr());
-    let value = &cast.unwrap_or_else(|| Ok(value.clone()))?;
+    let value = &match (column.shown_as, value) {
+        (Some(CatalogType::Registered(registry)), Expr::Value(own))
+            if own.clone().into_string().is_some() =>
+        {
+            ObjectLiteral::cast(value, registry)?
+        }
+        _ => value.clone(),
+    };
     Ok(default(value, catalog)?.or(column.domain.map(|_| "NULL".to_owned())))
 }
 

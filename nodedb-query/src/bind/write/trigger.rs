@@ -46,6 +46,7 @@ pub fn trigger_condition(
     context: &BindContext<'_>,
 ) -> Result<String> {
     let mut binder = Binder::new(context, &[]);
+    binder.definition.is_trigger_condition = true;
     let text = stored_expression(written)?;
     let (versions, bound) = binder.when(table, written)?;
     if !binder.parameters.is_empty() {
