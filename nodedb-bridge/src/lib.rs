@@ -11,6 +11,7 @@
 //! * [`replica`]: the cores of a cluster node exchange records with its Raft thread.
 //! * [`set_aside`]: the tables that a core could not load or apply a record to.
 //! * [`port`]: traits for services that one plane offers another.
+//! * [`cron`], [`outbound`], [`runtime`]: schedules as data, HTTP requests to other servers, and tasks and timers.
 //! * [`plan`], [`key_operation`], [`op`]: plans, commands by key, and the contracts of index
 //!   methods.
 //! * [`trace`]: the spans that follow a statement across the planes.
@@ -19,6 +20,7 @@
 
 pub mod account;
 pub mod clock;
+pub mod cron;
 pub mod descriptors;
 pub mod event;
 pub mod expression;
@@ -28,11 +30,13 @@ pub mod key_operation;
 pub mod live;
 pub mod offload;
 pub mod op;
+pub mod outbound;
 pub mod plan;
 pub mod port;
 pub mod reply;
 pub mod report;
 pub mod request;
+pub mod runtime;
 pub mod schedule;
 pub mod set_aside;
 pub mod share;

@@ -8,7 +8,7 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`random`], [`runtime`], [`shutdown`] | random bytes, tasks and timers, the stages of a shutdown |
+//! | [`random`], [`shutdown`] | random bytes, the stages of a shutdown |
 //! | [`dispatch`] | routing, requests to the cores and their replies |
 //! | [`catalog`] | the catalog as data |
 //! | [`node`] | the state of the node and of a worker |
@@ -19,18 +19,16 @@
 //! | [`write`](mod@write) | the write pipeline, key operations, loads |
 //! | [`ddl`] | schema changes |
 //! | [`session`] | sessions, and the statements that they run |
-//! | [`expiry`], [`worker`] | deletion of expired rows; the worker threads |
+//! | [`worker`] | the worker threads |
 
 pub mod background;
 pub mod catalog;
 pub mod ddl;
 pub mod dispatch;
 pub mod execute;
-pub mod expiry;
 pub mod node;
 pub mod persist;
 pub mod random;
-pub mod runtime;
 pub mod session;
 pub mod shutdown;
 pub mod transaction;

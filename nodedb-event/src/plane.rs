@@ -29,7 +29,7 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use crate::bus::{Bus, BusLimits};
 use crate::live::{self, Router};
 use crate::log::LogClient;
-use crate::schedule::{Scheduler, SchedulerHandle};
+use crate::scheduler::{Scheduler, SchedulerHandle};
 use crate::shared::{Demand, Shared};
 use crate::watch::watch;
 use crate::{feed, stream};

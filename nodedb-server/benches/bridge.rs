@@ -140,6 +140,7 @@ fn measure(dir: &Path, spins: bool, length: Duration, outstanding: usize) -> Res
         streams_max: depths.streams,
         spin_ns: if spins { SPIN_NS } else { 0 },
         spreads: false,
+        event_workers: 0,
     };
     let (pool, threads) = pool::start(workers, &node, &snapshots, config).map_err(system)?;
     let (tx, rx) = mpsc::channel();

@@ -7,20 +7,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nodedb_bridge::clock::TimeSource;
-use nodedb_control::background::{BackgroundJob, JobRunner, Spawn};
-use nodedb_control::background::{HeldAfterRestore, InEachDatabase};
-use nodedb_control::expiry::Expiry;
-use nodedb_control::session::consumer::job::Consumers;
-use nodedb_control::session::group::progress::GroupProgress;
-use nodedb_control::session::retention::Retention;
-use nodedb_control::session::retention::history::HistoryRetention;
-use nodedb_control::session::schedule::Schedules;
-use nodedb_control::session::sync::cleanup::SyncCleanup;
-use nodedb_control::session::sync::subscription::Subscriptions;
-use nodedb_control::session::topic::TopicRetention;
-use nodedb_event::schedule::{Cadence, Scheduler};
+use nodedb_control::background::{
+    BackgroundJob, HeldAfterRestore, InEachDatabase, JobRunner, Spawn,
+};
+use nodedb_event::scheduler::{Cadence, Scheduler};
 use nodedb_protocol::http::ReplyCleanup;
 use nodedb_protocol::resp::collect::RespTables;
+use nodedb_services::group::progress::GroupProgress;
+use nodedb_services::retention::Retention;
+use nodedb_services::retention::expiry::Expiry;
+use nodedb_services::retention::history::HistoryRetention;
+use nodedb_services::schedule::ScheduleJob;
+use nodedb_services::supervisor::job::Consumers;
+use nodedb_services::sync::cleanup::SyncCleanup;
+use nodedb_services::sync::subscription::Subscriptions;
+use nodedb_services::topic::retention::TopicRetention;
 
 use crate::Config;
 
@@ -61,7 +62,7 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
         (
             "schedules",
             Cadence::pausing(SECOND),
-            InEachDatabase::new(Schedules::factory()),
+            InEachDatabase::new(ScheduleJob::factory()),
         ),
         (
             "consumers",

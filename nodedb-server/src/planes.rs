@@ -25,7 +25,7 @@ use nodedb_data::core::{CoreConfig, LogWatermarks, ReadOnlyFlag, Shared};
 use nodedb_data::emit::log::{EventLogConfig, LogReader};
 use nodedb_data::io::uring::probe_uring;
 use nodedb_event::EventPlane;
-use nodedb_event::schedule::{Scheduler, SchedulerHandle};
+use nodedb_event::scheduler::{Scheduler, SchedulerHandle};
 use nodedb_executor::{Executor, ExecutorConfig};
 use nodedb_expr::catalog::Files;
 use nodedb_protocol::shared::Listening;
@@ -86,6 +86,7 @@ pub(crate) struct Layout {
     shards: u16,
     cores: u16,
     workers: u16,
+    event_workers: u16,
     /// The processors to which the cores are pinned.
     pinning: Pinning,
 }
@@ -104,6 +105,7 @@ impl Layout {
             shards,
             cores: cores.min(shards),
             workers: (processors / 4).max(1),
+            event_workers: (processors / 8).max(1),
             pinning: Pinning::default(),
         };
         if layout.is_roomy() {
@@ -126,15 +128,17 @@ impl Layout {
 impl Planes {
     /// Starts the cores and workers, and returns once the cores have replayed their logs. The catalog is not loaded yet.
     pub fn open(setup: &Setup, data_dir: DataDir) -> Result<Planes> {
+        nodedb_services::register();
         let (config, manifest) = (&setup.config, &data_dir.manifest);
         let layout = Layout::of(config, manifest.shards, processors::count())?;
         let clock = Arc::new(Clock::new(setup.time.clone()));
         clock.set_following(setup.is_replica);
-        let snapshots = Snapshots::new(usize::from(layout.workers), clock.clone());
+        let all_workers = layout.workers + layout.event_workers;
+        let snapshots = Snapshots::new(usize::from(all_workers), clock.clone());
         let depths = depths(config, layout.cores);
         let no_rings = |e| cannot("cannot set up the rings", &e);
         let (mut core_ends, worker_ends, events) =
-            wiring::wire(layout.cores, layout.workers, depths).map_err(no_rings)?;
+            wiring::wire(layout.cores, all_workers, depths).map_err(no_rings)?;
         let raft_ends =
             (setup.is_replica).then(|| replica::wire(&mut core_ends, setup.time.clone()));
         let raft_ends = raft_ends.transpose().map_err(no_rings)?;
@@ -217,9 +221,7 @@ impl Planes {
                 Ok(result) => return result,
                 Err(RecvTimeoutError::Timeout) if !self.is_tenure_over() => {}
                 Err(_) => {
-                    return Err(Failure::internal(
-                        "the control plane ended while it started",
-                    ));
+                    return Err(Failure::internal("the control plane exited during startup"));
                 }
             }
         }
@@ -361,7 +363,10 @@ fn end_process(why: &str, failure: &Failure) {
     // Where nobody has begun a log, as in a test, it begins here.
     let _ = log::start(&log::LogConfig::default());
     let detail = failure.detail();
-    tracing::error!(detail, "the server stops at once, {why}: {failure}");
+    tracing::error!(
+        detail,
+        "the server is stopping immediately, {why}: {failure}"
+    );
     log::flush();
     std::process::abort();
 }
@@ -500,14 +505,14 @@ fn start_cores(
             let _ = tx.send(());
         };
         let broken = move |failure: &Failure| {
-            end_process(&format!("core {core} cannot go on"), failure);
+            end_process(&format!("core {core} failed"), failure);
         };
         let started = CoreThread::start(config, thread, ends, shared.clone(), notify, broken);
         threads.push(started.map_err(|e| cannot("cannot start a core", &e))?);
     }
     for _ in &threads {
         rx.recv()
-            .map_err(|_| Failure::internal("a core ended before it began"))?;
+            .map_err(|_| Failure::internal("a core exited during startup"))?;
     }
     if threads.iter().all(CoreThread::is_ready) {
         return Ok(threads);
@@ -517,7 +522,7 @@ fn start_cores(
     let end: Result<()> = ends.into_iter().collect();
     Err(end
         .err()
-        .unwrap_or_else(|| Failure::internal("a core ended before it began")))
+        .unwrap_or_else(|| Failure::internal("a core exited during startup")))
 }
 
 fn start_workers(
@@ -531,14 +536,15 @@ fn start_workers(
         streams_max: depths.streams,
         spin_ns: if layout.is_roomy() { SPIN_NS } else { 0 },
         spreads: layout.is_filled(),
+        event_workers: usize::from(layout.event_workers),
     };
     pool::start(ends, node, snapshots, config)
         .map_err(|e| cannot("cannot start the control plane", &e))
 }
 
-/// Background jobs run on the first worker.
+/// Background jobs run on the event workers.
 fn scheduler(config: &Config, node: &nodedb_control::node::Node, pool: Pool) -> Scheduler {
-    let spawn = Box::new(move |task| pool.submit_to_first(task));
+    let spawn = Box::new(move |task| pool.submit_background(task));
     jobs::scheduler(config, node.clock.time().clone(), spawn)
 }
 
@@ -553,7 +559,7 @@ pub(crate) fn check_listen(config: &Config, node: &nodedb_control::node::Node) -
     };
     if node.shared().tls.get().is_none() {
         return refused("connections would not be encrypted")
-            .map_err(|f| f.with_hint("Give a certificate with --tls-cert and --tls-key."));
+            .map_err(|f| f.with_hint("Specify a certificate with --tls-cert and --tls-key."));
     }
     match node.catalogs.shared().owner().password.is_some() {
         true => {
@@ -563,7 +569,7 @@ pub(crate) fn check_listen(config: &Config, node: &nodedb_control::node::Node) -
         }
         false => refused("the superuser has no password").map_err(|f| {
             f.with_hint(
-                "Start it on 127.0.0.1 and run ndb passwd, or give --superuser-password-file.",
+                "Start the server on 127.0.0.1 and run ndb passwd, or specify --superuser-password-file.",
             )
         }),
     }

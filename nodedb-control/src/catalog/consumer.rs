@@ -24,7 +24,7 @@ pub(crate) const COLUMNS: [(&str, DataType, bool); 7] = [
 ];
 
 /// Columns of `sys.dead_letters`.
-pub(crate) const LETTER_COLUMNS: [(&str, DataType, bool); 8] = [
+pub const LETTER_COLUMNS: [(&str, DataType, bool); 8] = [
     ("id", DataType::Int8, true),
     ("commit_ts", DataType::Int8, true),
     ("failed_at", DataType::TimestampTz, true),

@@ -46,7 +46,6 @@ pub mod stream;
 pub mod stream_history;
 pub mod sync;
 pub mod system;
-pub mod timing;
 pub mod topic;
 pub(crate) mod trigger;
 mod trust;

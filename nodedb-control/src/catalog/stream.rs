@@ -152,3 +152,12 @@ pub fn read_options(row: &[Value]) -> Result<(StreamId, StreamOptions)> {
     };
     Ok((StreamId(integer(id)? as u32), options))
 }
+
+/// Lists all change streams with their collections, ordered by name.
+pub fn list(catalog: &Snapshot) -> Vec<(Arc<Stream>, Arc<Collection>)> {
+    let with_collection = |stream: &Arc<Stream>| {
+        let collection = catalog.collection_by_id(stream.collection)?;
+        Some((stream.clone(), collection.clone()))
+    };
+    catalog.all_streams().filter_map(with_collection).collect()
+}

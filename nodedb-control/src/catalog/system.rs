@@ -737,21 +737,21 @@ pub(crate) fn jsonb(json: Json) -> Result<Value> {
     nodedb_types::json::canonical(&json.to_string()).map(Value::Jsonb)
 }
 
-pub(crate) fn corrupt(table: &str) -> Failure {
+pub fn corrupt(table: &str) -> Failure {
     Failure::new(
         SqlState::DataCorrupted,
         format!("a row of {table} is corrupt"),
     )
 }
 
-pub(crate) fn text(value: &Value) -> Result<&str> {
+pub fn text(value: &Value) -> Result<&str> {
     match value {
         Value::Text(text) => Ok(text),
         _ => Err(corrupt("the catalog")),
     }
 }
 
-pub(crate) fn integer(value: &Value) -> Result<i64> {
+pub fn integer(value: &Value) -> Result<i64> {
     match value {
         Value::Int8(v) => Ok(*v),
         Value::Int4(v) => Ok(i64::from(*v)),

@@ -82,7 +82,7 @@ pub(super) fn contents_of(id: DatabaseId) -> CollectionId {
 }
 
 /// Fails with 3D000 if the worker's database is gone, or if `DROP DATABASE` has begun to empty it.
-pub(crate) fn check_not_dropped(worker: &Worker) -> Result<()> {
+pub fn check_not_dropped(worker: &Worker) -> Result<()> {
     let (node, id) = (&worker.node, worker.database());
     match node.relations.is_taken(contents_of(id)) {
         true => Err(dropped_database()),

@@ -10,7 +10,7 @@ pub mod database;
 pub mod drop;
 pub mod grant;
 pub mod index;
-pub(crate) mod locks;
+pub mod locks;
 pub mod namespace;
 pub mod object;
 pub mod owner;

@@ -24,13 +24,13 @@ use std::task::{Poll, Waker};
 use nodedb_bridge::reply::memory::ReplyMemory;
 use nodedb_bridge::reply::{self, Frame, Gathering, Header, ReplyReader};
 use nodedb_bridge::request::{Op, Request, Statement};
+use nodedb_bridge::runtime::{self, Runtime};
 use nodedb_bridge::schedule;
 use nodedb_bridge::wake::Wake;
 use nodedb_bridge::wiring::WorkerEnds;
 use nodedb_types::{CoreId, limits};
 
 use self::collect::Gathered;
-use crate::runtime::{self, Runtime};
 
 /// How long a sender waits before it looks at a full ring again without having been told,
 /// nanoseconds.

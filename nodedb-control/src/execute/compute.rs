@@ -18,7 +18,7 @@ use crate::node::cancel::Deadline;
 use crate::transaction::StatementContext;
 
 /// Runs `work` on another thread. The work is stopped if the statement is cancelled or times out.
-pub(crate) async fn offload<T: Send + 'static>(
+pub async fn offload<T: Send + 'static>(
     worker: &Worker,
     deadline: &Deadline,
     work: impl FnOnce() -> Result<T> + Send + 'static,

@@ -38,14 +38,14 @@ const DEPTH_MAX: u8 = 32;
 
 /// Runs the plan of a nested write. Nested statements reach the write pipeline, which is a higher layer, only through this
 /// trait.
-pub(crate) trait Writer {
+pub trait Writer {
     /// Runs the write plan `first`. After a conflict, `again` plans the statement again.
-    async fn run(
+    fn run(
         &mut self,
         context: &StatementContext,
         first: WritePlan,
         again: impl AsyncFn() -> Result<WritePlan>,
-    ) -> Result<()>;
+    ) -> impl Future<Output = Result<()>>;
 }
 
 /// An entry point of the binder.
@@ -53,7 +53,7 @@ type Bind = fn(&ast::Statement, &[Option<DataType>], &BindContext<'_>) -> Result
 
 /// The rights of a nested statement.
 #[derive(Clone)]
-pub(crate) struct RunAs {
+pub struct RunAs {
     role: RoleId,
     /// Tables that it reads and writes whole, whatever their privileges and policies say.
     tables: Vec<RelationName>,

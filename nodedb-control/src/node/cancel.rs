@@ -14,12 +14,12 @@ use std::task::Poll;
 
 use futures::task::AtomicWaker;
 use nodedb_bridge::account::{MemoryAccount, MemoryPool};
+use nodedb_bridge::runtime::Runtime;
 use nodedb_bridge::share::Claimant;
 use nodedb_bridge::trace::Parent;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::Node;
-use crate::runtime::Runtime;
 use crate::shutdown::{self, FAREWELL};
 
 /// A session's cancel flag.

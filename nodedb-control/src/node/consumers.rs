@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::clock::TimeSource;
+use nodedb_bridge::outbound::Outbound;
 use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_types::access::Authority;
 use nodedb_types::arrow_map::BatchBuilder;
@@ -16,7 +17,6 @@ use nodedb_types::{CollectionId, CommitTs, DataType, Failure, Result, SqlState, 
 use tokio::sync::watch;
 
 use super::model::LocalModels;
-use super::outbound::Outbound;
 use super::registry::Registry;
 use super::restored::HeldJobs;
 use crate::catalog::Snapshot;
@@ -85,7 +85,7 @@ pub struct Status {
     progress: watch::Sender<Progress>,
     /// Wakes its task. The value counts the changes of its row by statements.
     wake: watch::Sender<u64>,
-    pub(crate) tasks: AtomicU16,
+    pub tasks: AtomicU16,
 }
 
 impl Status {
@@ -102,7 +102,7 @@ impl Status {
     }
 
     /// Records the outcome of a schedule's run or a consumer group's read: the number of events, or the failure.
-    pub(crate) fn note(&self, outcome: std::result::Result<u64, &Failure>) {
+    pub fn note(&self, outcome: std::result::Result<u64, &Failure>) {
         self.update(|progress| match outcome {
             Ok(events) => progress.events += events,
             Err(failure) => {
@@ -113,16 +113,16 @@ impl Status {
     }
 
     /// Wakes the consumer's task, so that it looks for events now.
-    pub(crate) fn wake(&self) {
+    pub fn wake(&self) {
         self.wake.send_modify(|_| {});
     }
 
     /// Makes the consumer's task read its stored row again, without waiting for a backoff to end.
-    pub(crate) fn altered(&self) {
+    pub fn altered(&self) {
         self.wake.send_modify(|changes| *changes += 1);
     }
 
-    pub(crate) fn wakes(&self) -> watch::Receiver<u64> {
+    pub fn wakes(&self) -> watch::Receiver<u64> {
         self.wake.subscribe()
     }
 
@@ -241,7 +241,7 @@ impl Consumers {
     }
 
     /// Removes the status of every consumer that is not in `present`, and marks it as dropped.
-    pub(crate) fn retain(&self, present: &[Definition]) {
+    pub fn retain(&self, present: &[Definition]) {
         let present: BTreeSet<_> = present.iter().map(|known| known.id).collect();
         self.entries().retain(|id, status| {
             let stays = present.contains(id);
@@ -254,7 +254,7 @@ impl Consumers {
     }
 
     /// Returns the interface for requests to other servers. Fails with 0A000 if this node has none.
-    pub(crate) fn outbound(&self) -> Result<&dyn Outbound> {
+    pub fn outbound(&self) -> Result<&dyn Outbound> {
         let outbound = self.outbound.get().map(|outbound| &**outbound);
         outbound.ok_or_else(|| Failure::unsupported("a request to another server on this node"))
     }
@@ -270,7 +270,7 @@ impl Consumers {
             })
     }
 
-    pub(crate) fn logged_bytes(&self) -> u64 {
+    pub fn logged_bytes(&self) -> u64 {
         self.log
             .get()
             .map_or(0, |log| log.logged.load(Ordering::Relaxed))
@@ -295,7 +295,7 @@ impl Consumers {
 
 const TEXT: DataType = DataType::Text(None);
 
-pub(crate) const COLUMNS: [(&str, DataType); 12] = [
+pub const COLUMNS: [(&str, DataType); 12] = [
     ("id", DataType::Int8),
     ("kind", TEXT),
     ("name", TEXT),
@@ -311,7 +311,7 @@ pub(crate) const COLUMNS: [(&str, DataType); 12] = [
 ];
 
 /// The virtual table `ndb_consumers`. An error can quote rows, so a role sees only the consumers that it owns.
-pub(crate) struct ConsumerTable {
+pub struct ConsumerTable {
     pub sessions: Arc<Registry>,
     pub catalog: Arc<Snapshot>,
     pub reader: Arc<Authority>,

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::Charge;
+use nodedb_bridge::outbound::{Client, Request, undelivered};
+use nodedb_bridge::runtime;
 use nodedb_bridge::share::Claimant;
 use nodedb_types::limits::{EMBEDDING_TEXT_BYTES_MAX, WEBHOOK_RETRY_AFTER_SECONDS_MAX};
 use nodedb_types::{Failure, Result, SqlState, budget, vector};
@@ -13,9 +15,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::Worker;
-use super::outbound::{Client, Request, undelivered};
 use crate::catalog::model::{Model, Options, Provider};
-use crate::runtime;
 
 /// Room in an answer for one element of a vector, which may be indented, and for all that is no element.
 const ELEMENT_BYTES: usize = 48;

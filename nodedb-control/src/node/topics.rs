@@ -21,7 +21,7 @@ impl Wakeups {
         self.0[topic.0 as usize % CHANNELS].subscribe()
     }
 
-    pub(crate) fn wake(&self, topic: CollectionId) {
+    pub fn wake(&self, topic: CollectionId) {
         self.0[topic.0 as usize % CHANNELS].send_replace(());
     }
 }

@@ -21,6 +21,7 @@ use nodedb_bridge::plan::{
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
+use nodedb_bridge::runtime;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Result, ShardId, SqlState, Value, key};
 
@@ -29,7 +30,7 @@ use crate::catalog::audit::{COLUMNS, Last, Layout, NUMBER, missing};
 use crate::catalog::system::{self, AUDIT};
 use crate::dispatch::collect::unexpected;
 use crate::node::Worker;
-use crate::{runtime, shutdown};
+use crate::shutdown;
 
 /// Rows that are sealed at a time: they fit one frame of the log.
 const ROWS_AT_A_TIME: usize = 64;

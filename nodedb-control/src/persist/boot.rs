@@ -13,6 +13,7 @@ use std::sync::Arc;
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::report::CoreReport;
 use nodedb_bridge::request::Op;
+use nodedb_bridge::runtime;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::Stream;
 use nodedb_types::{
@@ -28,7 +29,7 @@ use crate::catalog::object::Object;
 use crate::catalog::snapshot::Snapshot;
 use crate::catalog::{database, namespace, role, serial, stream, system, trigger};
 use crate::node::Worker;
-use crate::{runtime, shutdown};
+use crate::shutdown;
 
 /// Loads and publishes the catalog at startup. It also drops objects on the cores that have no catalog row.
 pub async fn boot(worker: &Rc<Worker>) -> Result<()> {
@@ -317,7 +318,7 @@ async fn drop_orphans(
                 let name = &collection.name;
                 Failure::new(
                     SqlState::DataCorrupted,
-                    format!("core {core} does not know the collection \"{name}\""),
+                    format!("collection \"{name}\" is in the catalog, but its data is missing on core {core}"),
                 )
             })?;
             // An `ALTER TABLE` that was cut short has told it otherwise.

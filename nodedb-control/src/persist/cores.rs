@@ -14,7 +14,7 @@ use crate::node::Worker;
 
 /// Applies a schema step on every core. It also checks the column limit, because every collection definition passes through
 /// here, hidden columns included, before it is logged (N1).
-pub(crate) async fn everywhere(worker: &Worker, step: &SchemaStep) -> Result<()> {
+pub async fn everywhere(worker: &Worker, step: &SchemaStep) -> Result<()> {
     if let SchemaStep::CreateCollection(collection) = step {
         check_width(collection.columns.len())?;
     }

@@ -6,8 +6,8 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_types::Collection;
-use nodedb_types::{CommitTs, Failure, Result, SqlState};
+use nodedb_bridge::runtime;
+use nodedb_types::{Collection, CommitTs, Failure, Result, SqlState};
 
 use super::scope::{self, Scope};
 use super::{boot, consumer, sequence};
@@ -15,7 +15,6 @@ use crate::catalog::{self, Snapshot, system};
 use crate::node::cluster::{Cluster, FollowerReads, Role};
 use crate::node::consumers::LogSamples;
 use crate::node::{Node, Worker};
-use crate::runtime;
 
 /// How often the clock moves without a reader. Row versions that it has not passed stay in memory.
 const ADVANCE_EVERY_NS: u64 = 200_000_000;

@@ -42,7 +42,7 @@ pub(super) async fn load(worker: &Worker) -> Result<()> {
 }
 
 /// Durably releases one consumer that was held back after a restore.
-pub(crate) async fn resume(worker: &Worker, id: CollectionId) -> Result<()> {
+pub async fn resume(worker: &Worker, id: CollectionId) -> Result<()> {
     let held = &worker.node.sessions.consumers.held;
     if let Some(database) = held.database() {
         store::put(worker, COUNTERS, row(database, id)).await?;

@@ -4,18 +4,17 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_types::DatabaseId;
+use nodedb_bridge::runtime;
 use nodedb_types::sequence::Position;
-use nodedb_types::{CollectionId, Result, Value};
+use nodedb_types::{CollectionId, DatabaseId, Result, Value};
 
 use super::scope::Scope;
 use super::{boot, store};
-use crate::catalog::database;
 use crate::catalog::sequence::{Row, Values, read_sequence};
 use crate::catalog::snapshot::NodeSequence;
-use crate::catalog::system;
+use crate::catalog::{database, system};
 use crate::node::Worker;
-use crate::{runtime, shutdown};
+use crate::shutdown;
 
 /// Reads every sequence in `scope` with its value state. It deletes orphaned rows that an interrupted schema change has
 /// left.

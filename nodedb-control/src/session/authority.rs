@@ -37,7 +37,7 @@ pub fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {
 
 /// Removes row values from an error if the role may not see them. That is the case if row policies hide some of the table's
 /// rows from the role, or if the role may not read the whole table.
-pub(super) fn redacted(catalog: &Snapshot, role: RoleId, failure: Failure) -> Failure {
+pub fn redacted(catalog: &Snapshot, role: RoleId, failure: Failure) -> Failure {
     let (Some(table), Some(_)) = (&failure.object().table, failure.detail()) else {
         return failure;
     };
@@ -100,7 +100,7 @@ impl Session {
     }
 
     /// Returns the authority with which the session's next statement runs.
-    pub(crate) fn who(&self) -> Arc<Authority> {
+    pub fn who(&self) -> Arc<Authority> {
         let mut who = self.catalog().authority(self.info.role);
         who.unrestricted_tables = self.unrestricted_tables();
         Arc::new(who)
@@ -108,7 +108,7 @@ impl Session {
 
     /// Returns a filter that applies the role's row policies to a collection, or `None` if the role may see all rows. Set
     /// `follows` if the filter outlives this statement, so that `now()` keeps advancing in the filter.
-    pub(super) fn rows_seen(
+    pub fn rows_seen(
         &self,
         of: &Arc<Collection>,
         follows: bool,
@@ -129,11 +129,7 @@ impl Session {
     }
 
     /// Compiles the filter condition of a change stream into a row predicate.
-    pub(super) fn stream_filter(
-        &self,
-        of: &Arc<Collection>,
-        condition: &str,
-    ) -> Result<Arc<dyn RowTest>> {
+    pub fn stream_filter(&self, of: &Arc<Collection>, condition: &str) -> Result<Arc<dyn RowTest>> {
         let context = BindContext {
             catalog: self.session_catalog(self.catalog()),
             session: &self.info,
@@ -210,7 +206,7 @@ impl Session {
     }
 
     /// Fails if the client has started the session with a role that it may not use.
-    pub(super) fn check_role(&self) -> Result<()> {
+    pub fn check_role(&self) -> Result<()> {
         self.may_become(self.settings.session_user())?;
         match self.settings.role() {
             Some(name) => self.may_take(name).map(drop),

@@ -168,7 +168,7 @@ impl Session {
     }
 
     /// Fails with 0A000 if this node is a follower. `what` names the command in the message.
-    pub(super) fn check_leading(&self, what: &str) -> Result<()> {
+    pub fn check_leading(&self, what: &str) -> Result<()> {
         match self.worker.node.is_following() {
             true => Err(Failure::unsupported(format!("{what} on a follower"))
                 .with_hint("Connect without follower_reads.")),

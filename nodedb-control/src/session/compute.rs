@@ -51,7 +51,7 @@ pub(super) fn bindable(statement: &Statement) -> Option<&ast::Statement> {
     }
 }
 
-pub(super) fn only_one(mut all: Vec<Parsed>) -> Result<Option<Arc<Parsed>>> {
+pub fn only_one(mut all: Vec<Parsed>) -> Result<Option<Arc<Parsed>>> {
     if all.len() > 1 {
         let message = "cannot insert multiple commands into a prepared statement";
         return Err(Failure::new(SqlState::SyntaxError, message)
@@ -63,7 +63,7 @@ pub(super) fn only_one(mut all: Vec<Parsed>) -> Result<Option<Arc<Parsed>>> {
 impl Session {
     /// Creates the deadline of a new statement: it clears earlier cancel requests and starts the timeout. Inside a routine
     /// it returns the deadline of the client's statement.
-    pub(crate) fn deadline(&self) -> Deadline {
+    pub fn deadline(&self) -> Deadline {
         if let Some(deadline) = self.inner.deadline() {
             return deadline;
         }
@@ -178,11 +178,7 @@ impl Session {
 
     /// Prepares `part` with the same declared parameters as the prepared statement `of`. `part` is either a piece of that
     /// statement or all of it.
-    pub(super) async fn prepare_part(
-        &self,
-        part: &Arc<Parsed>,
-        of: &Prepared,
-    ) -> Result<Rc<Prepared>> {
+    pub async fn prepare_part(&self, part: &Arc<Parsed>, of: &Prepared) -> Result<Rc<Prepared>> {
         let prepared = self.prepare_declared(part, of.declared()).await?;
         match prepared.variable_uses() == of.variable_uses() {
             true => Ok(prepared),
@@ -217,7 +213,7 @@ impl Session {
     }
 
     /// Returns the session's view of a catalog snapshot, against which its statements are bound.
-    pub(super) fn session_catalog(&self, snapshot: Arc<Snapshot>) -> Arc<SessionCatalog> {
+    pub fn session_catalog(&self, snapshot: Arc<Snapshot>) -> Arc<SessionCatalog> {
         Arc::new(SessionCatalog {
             snapshot,
             settings: self.settings.all_and_own(),

@@ -356,7 +356,7 @@ pub(super) fn reserve_padding(
 }
 
 /// Returns the batch with its `CHAR(n)` values padded to n characters.
-pub(super) fn padded(batch: &RecordBatch, columns: &[ResultColumn]) -> Result<RecordBatch> {
+pub fn padded(batch: &RecordBatch, columns: &[ResultColumn]) -> Result<RecordBatch> {
     let mut arrays = batch.columns().to_vec();
     for (array, column) in arrays.iter_mut().zip(columns) {
         if let DataType::Char(length) = column.data_type {

@@ -46,7 +46,7 @@ pub(super) struct Inner {
     /// The row that records the schedule run in progress. The session keeps a copy until the row is committed, so that it
     /// can insert the row again after a rollback.
     pub claim: RefCell<Option<nodedb_bridge::plan::RowWrite>>,
-    pub model_calls: Cell<super::model::Calls>,
+    pub model_calls: Cell<super::routine::embed::Calls>,
 }
 
 struct RoutineLevel {
@@ -195,7 +195,7 @@ impl Session {
 
     /// Fails with 57014 if the statement is cancelled or has timed out. Otherwise yields to the worker's other tasks if the
     /// routines have used up their time slice.
-    pub(super) async fn pace(&self, deadline: &Deadline) -> Result<()> {
+    pub async fn pace(&self, deadline: &Deadline) -> Result<()> {
         deadline.check()?;
         let (runtime, inner) = (&self.worker.runtime, &self.inner);
         let now_ns = runtime.now_ns();
@@ -215,7 +215,7 @@ impl Session {
 
     /// Runs `work` in the session's transaction, or in a new one if there is none. The second argument of `work` says
     /// whether it may commit.
-    pub(super) async fn in_transaction<T>(
+    pub async fn in_transaction<T>(
         &mut self,
         deadline: &Deadline,
         work: impl AsyncFnOnce(&mut Session, bool) -> Result<T>,
@@ -253,7 +253,7 @@ impl Session {
     }
 
     /// Parses SQL text that a routine has built at run time into statements.
-    pub(super) async fn parse_inner(&self, text: &str) -> Result<Vec<Parsed>> {
+    pub async fn parse_inner(&self, text: &str) -> Result<Vec<Parsed>> {
         let all = match budget::attempt(|| nodedb_sql::parse::parse(text)) {
             Some(all) => all,
             None => Box::pin(self.parse_aside(text)).await,

@@ -113,7 +113,7 @@ impl Kept {
 
 impl Session {
     /// Creates a memory account that draws from the memory share of the session's role.
-    pub(crate) fn account(&self) -> Arc<MemoryAccount> {
+    pub fn account(&self) -> Arc<MemoryAccount> {
         self.worker.node.account_in(&self.kept.statements)
     }
 
@@ -123,7 +123,7 @@ impl Session {
     }
 
     /// Creates a handle that runs computations on the session's behalf. It is for work that outlives the current statement.
-    pub(super) fn delegate(&self) -> Delegate {
+    pub fn delegate(&self) -> Delegate {
         Delegate {
             threads: self.worker.node.offload.get().cloned(),
             account: self.account(),

@@ -21,7 +21,7 @@ use crate::catalog::Snapshot;
 use crate::node::Worker;
 use crate::node::activity::Origin;
 
-pub(super) fn table_changed() -> Failure {
+pub fn table_changed() -> Failure {
     Failure::new(SqlState::ObjectInUse, "the table was changed concurrently")
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A listener makes a [`Session`], has texts prepared and runs them; what comes back is an
 //! [`execution::Execution`] that it drains at its own pace. A session needs futures and reply
-//! streams only (`crate::runtime`), so the simulation steps the same code.
+//! streams only (`nodedb_bridge::runtime`), so the simulation steps the same code.
 //!
 //! | file | holds |
 //! |---|---|
@@ -11,8 +11,6 @@
 //! | [`utility`] | settings, jobs, descriptions |
 //! | [`copy`] | `COPY … FROM STDIN` |
 //! | [`explain`] | `EXPLAIN [ANALYZE]` |
-//! | [`stream`] | `SELECT … FROM STREAM` |
-//! | [`live`] | `LIVE SELECT` |
 //! | [`key_operation`] | commands of protocols without SQL |
 //! | [`access_token`] | `CREATE TOKEN`, `DROP TOKEN`, `SHOW TOKENS` |
 //! | [`transaction`] | transactions that clients begin and end |
@@ -23,11 +21,7 @@
 //! | `inner`, `plpgsql` | statements that routines run, and the interpreter of PL/pgSQL |
 //! | [`notices`] | messages that do not end a statement |
 //! | [`routine`] | functions and procedures, and the statements that call them |
-//! | [`consumer`] | async triggers and other consumers of events |
-//! | [`topic`], `group` | `PUBLISH`, the retention of topics, and consumer groups |
-//! | [`schedule`] | the runs of schedules |
-//! | `listing` | topics, groups and schedules in `pg_catalog` |
-//! | [`retention`] | old rows of time series |
+//! | [`services`] | the boundary to streams, topics, consumers and the other services |
 //! | [`compute`] | parsing, binding and planning |
 //! | `policy_changes` | plans that a change of row policies has overtaken |
 //! | [`kept`] | memory that stays between statements |
@@ -38,48 +32,39 @@
 
 pub mod access_token;
 mod advisory;
-mod authority;
+pub mod authority;
 mod backup;
 mod built;
 mod check;
 pub mod compute;
 mod confined;
-pub mod consumer;
 pub mod copy;
 mod cursor;
 mod database;
 mod document;
 pub mod execution;
 pub mod explain;
-pub mod group;
 mod inner;
 pub mod json_value;
 pub mod kept;
 pub mod key_operation;
-mod listing;
-pub mod live;
-mod maintenance;
-mod model;
+pub mod maintenance;
 pub mod notices;
 mod notification;
 mod plpgsql;
 mod policy_changes;
 mod prepared;
-pub mod retention;
 mod routine;
 mod row_size;
-pub mod schedule;
 mod schema;
+pub mod services;
 mod set_config;
 pub mod settings;
 mod statistics;
-pub mod stream;
-pub mod sync;
 mod temporary;
-pub mod topic;
 mod trace;
 pub mod transaction;
-mod transient;
+pub mod transient;
 mod trigger;
 pub mod utility;
 pub mod writable_cte;
@@ -167,8 +152,9 @@ struct Preparing {
 }
 
 impl Session {
-    /// A session for work that a table's definition causes. Like a synchronous trigger, it needs no `CONNECT`.
-    fn without_connect_check<'a>(
+    /// Creates a session without checking the role's `CONNECT` privilege. It is for work that a table's definition causes,
+    /// such as an async trigger.
+    pub fn without_connect_check<'a>(
         worker: &Rc<Worker>,
         origin: Origin,
         role: &Role,
@@ -452,8 +438,8 @@ impl Session {
                 let parameters = bound(query)?.parameters().to_vec();
                 prepared(Kind::Utility, parameters, self.utility_columns(&parsed)?)
             }
-            Statement::ReadStream(read) => {
-                let parameters = stream::parameters(read, hints)?;
+            Statement::ReadStream(_) => {
+                let parameters = services::registered()?.parameters(&parsed.statement, hints)?;
                 prepared(Kind::Utility, parameters, self.utility_columns(&parsed)?)
             }
             Statement::Schema(statement)
@@ -559,7 +545,7 @@ impl Session {
         }))
     }
 
-    async fn run_counted(
+    pub async fn run_counted(
         &mut self,
         prepared: &Rc<Prepared>,
         parameters: &Arc<[Value]>,
@@ -660,7 +646,7 @@ impl Session {
     }
 
     /// Fails with 40001 in a transaction that cannot see the rows of one of the collections.
-    fn check_filled(&self, bound: &Bound) -> Result<()> {
+    pub fn check_filled(&self, bound: &Bound) -> Result<()> {
         match self.transaction() {
             Some(transaction) => transaction.check_filled(bound.schema_versions()),
             None => Ok(()),
@@ -668,7 +654,7 @@ impl Session {
     }
 
     /// The statement as prepared for the newest catalog. 0A000 when its result would change shape.
-    async fn current(&self, prepared: Rc<Prepared>) -> Result<Rc<Prepared>> {
+    pub async fn current(&self, prepared: Rc<Prepared>) -> Result<Rc<Prepared>> {
         if self.is_current(&prepared) || matches!(prepared.kind, Kind::Utility) {
             return Ok(prepared);
         }
@@ -809,7 +795,7 @@ impl Session {
     }
 
     /// What a statement's values depend on besides its parameters.
-    fn environment(&self) -> Environment {
+    pub fn environment(&self) -> Environment {
         let mut environment = self.worker.environment(&self.info);
         self.confine_sessions(&mut environment.sessions);
         if let Some(transaction) = self.transaction() {
@@ -821,7 +807,7 @@ impl Session {
     }
 
     /// Creates the context for a new statement, inside the session's transaction if there is one.
-    pub(crate) fn statement_context(
+    pub fn statement_context(
         &self,
         schema_versions: SchemaVersions,
         deadline: &Deadline,

@@ -101,7 +101,7 @@ impl Session {
         self.block.is_implicit
     }
 
-    pub(super) fn transaction(&self) -> Option<&Rc<Transaction>> {
+    pub fn transaction(&self) -> Option<&Rc<Transaction>> {
         self.block.transaction.as_ref()
     }
 
@@ -222,7 +222,7 @@ impl Session {
     }
 
     /// Fails with 25006 in a read-only transaction. `what` names the command in the error message.
-    pub(super) fn check_writable(&self, what: &str) -> Result<()> {
+    pub fn check_writable(&self, what: &str) -> Result<()> {
         let is_read_only = match self.is_in_transaction() {
             true => self.block.is_read_only,
             false => self.settings.is_read_only(),
@@ -515,7 +515,7 @@ impl Session {
     }
 
     /// Sets a savepoint in the open transaction.
-    pub(super) fn savepoint(&mut self, name: &str) -> Result<()> {
+    pub fn savepoint(&mut self, name: &str) -> Result<()> {
         let memory = self.keep(self.savepoint_bytes(name))?;
         self.require_transaction()?.savepoint(name.to_owned());
         let savepoint = Savepoint {
@@ -530,7 +530,7 @@ impl Session {
     }
 
     /// Releases the newest savepoint of this name and all later savepoints.
-    pub(super) fn release_savepoint(&mut self, name: &str) -> Result<()> {
+    pub fn release_savepoint(&mut self, name: &str) -> Result<()> {
         self.require_transaction()?.release(name)?;
         let savepoints = &mut self.block.savepoints;
         if let Some(at) = savepoints.iter().rposition(|s| s.name == *name) {
@@ -543,7 +543,7 @@ impl Session {
     }
 
     /// Rolls back to the newest savepoint of this name. The savepoint itself is kept.
-    pub(super) async fn roll_back_to(&mut self, name: &str) -> Result<()> {
+    pub async fn roll_back_to(&mut self, name: &str) -> Result<()> {
         let transaction = self.require_transaction()?.clone();
         let from = transaction.roll_back_to(name).await?;
         self.named.undo(from);

@@ -10,7 +10,7 @@ use crate::ddl::quota;
 
 /// Whether an error is transient, so that the same work can succeed later. An error that a routine raises is never
 /// transient, whatever its SQLSTATE.
-pub(super) fn is_transient(failure: &Failure) -> bool {
+pub fn is_transient(failure: &Failure) -> bool {
     use SqlState as S;
     match failure.code() {
         S::SerializationFailure

@@ -142,11 +142,7 @@ impl Session {
     }
 
     /// Runs the deferred constraint checks and triggers that are due, or all of them if `is_commit` is set.
-    pub(super) async fn run_deferred(
-        &mut self,
-        is_commit: bool,
-        deadline: &Deadline,
-    ) -> Result<()> {
+    pub async fn run_deferred(&mut self, is_commit: bool, deadline: &Deadline) -> Result<()> {
         let mut context = self.statement_context([].into(), deadline);
         let Some(command) = context.command.clone() else {
             return Ok(());

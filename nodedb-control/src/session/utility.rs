@@ -18,8 +18,9 @@ use sqlparser::ast;
 
 use super::execution::{Execution, Tag};
 use super::settings::Settings;
-use super::{Session, access_token, backup, check, stream};
+use super::{Session, access_token, backup, check, services};
 use crate::catalog::consumer::shown;
+use crate::catalog::stream::list;
 use crate::catalog::system::COUNTERS;
 use crate::ddl;
 use crate::node::cancel::Deadline;
@@ -30,7 +31,7 @@ use crate::persist::{self, store};
 use crate::write::audit::By;
 
 /// Builds the result columns of a utility statement from a list of names and types.
-pub(super) fn columns(list: &[(&str, DataType)]) -> Arc<[ResultColumn]> {
+pub fn columns(list: &[(&str, DataType)]) -> Arc<[ResultColumn]> {
     list.iter()
         .map(|(name, data_type)| ResultColumn {
             name: (*name).to_owned(),
@@ -41,7 +42,7 @@ pub(super) fn columns(list: &[(&str, DataType)]) -> Arc<[ResultColumn]> {
         .collect()
 }
 
-pub(super) const TEXT: DataType = DataType::Text(None);
+pub const TEXT: DataType = DataType::Text(None);
 
 pub(super) fn explain_columns(is_json: bool) -> Arc<[ResultColumn]> {
     let json = nodedb_types::datatype::table::json::JSON;
@@ -102,7 +103,7 @@ fn show_columns(name: Option<&str>) -> Result<Arc<[ResultColumn]>> {
 }
 
 /// Converts rows of values to record batches. The values must have the types of `columns`.
-pub(super) fn rows(columns: &[ResultColumn], rows: Vec<Vec<Value>>) -> Result<Vec<RecordBatch>> {
+pub fn rows(columns: &[ResultColumn], rows: Vec<Vec<Value>>) -> Result<Vec<RecordBatch>> {
     if rows.is_empty() {
         return Ok(Vec::new());
     }
@@ -120,7 +121,7 @@ pub(super) fn rows(columns: &[ResultColumn], rows: Vec<Vec<Value>>) -> Result<Ve
     Ok(vec![builder.finish()?])
 }
 
-pub(super) fn text(value: impl Into<String>) -> Value {
+pub fn text(value: impl Into<String>) -> Value {
     Value::Text(value.into())
 }
 
@@ -146,10 +147,11 @@ impl Session {
                 Maintenance::ShowCollections => Some(collections_columns()),
                 Maintenance::ShowStreams => Some(streams_columns()),
             },
-            Statement::Consumer(statement) => super::consumer::columns(statement),
+            Statement::Consumer(_) | Statement::ReadStream(_) => {
+                services::registered()?.columns(&parsed.statement)?
+            }
             Statement::AccessToken(token) => access_token::columns(token),
             Statement::SetConfig(set) => Some(set_config_columns(set)),
-            Statement::ReadStream(read) => Some(stream::columns(read)?),
             Statement::Prepared(prepared) => self.prepared_columns(prepared)?,
             Statement::Cursor(cursor) => match &**cursor {
                 CursorStatement::Fetch {
@@ -186,7 +188,7 @@ impl Session {
             Statement::ExplainAlter(altered) => {
                 Box::pin(self.explain_alter(altered, &deadline)).await
             }
-            Statement::Live(_) => Err(super::live::refused()),
+            Statement::Live(_) => Err(live_refused()),
             Statement::Do(block) => Box::pin(self.run_do(block, &deadline)).await,
             Statement::Lock(lock) => Box::pin(self.lock_tables(lock, &deadline)).await,
             Statement::Notification(statement) => {
@@ -203,9 +205,6 @@ impl Session {
             Statement::Sql(_) | Statement::Explain { .. } => {
                 Err(Failure::internal("a query was not bound"))
             }
-            Statement::Consumer(statement) => {
-                Box::pin(self.run_consumer_statement(statement, &deadline)).await
-            }
             Statement::AccessToken(token) => {
                 Box::pin(self.run_token_statement(token, &deadline)).await
             }
@@ -218,11 +217,9 @@ impl Session {
             Statement::SetConfig(set) => {
                 Box::pin(self.set_config(prepared, set, parameters, &deadline)).await
             }
-            Statement::Publish(publish) => {
-                Box::pin(self.run_publish(prepared, publish, parameters, &deadline)).await
-            }
-            Statement::ReadStream(read) => {
-                Box::pin(stream::read(self, read, parameters, deadline)).await
+            Statement::Consumer(_) | Statement::Publish(_) | Statement::ReadStream(_) => {
+                let services = services::registered()?;
+                services.run(self, prepared, parameters, deadline).await
             }
             // Listeners that can receive rows begin it themselves.
             Statement::CopyTo(copy) => match &copy.file {
@@ -236,7 +233,7 @@ impl Session {
     }
 
     /// Fails with 25001 inside a transaction. `what` names the command that must run outside of one.
-    pub(super) fn check_alone(&self, what: &str) -> Result<()> {
+    pub fn check_alone(&self, what: &str) -> Result<()> {
         match self.is_in_transaction() {
             false => Ok(()),
             true => Err(Failure::new(
@@ -425,12 +422,7 @@ impl Session {
     }
 
     /// Runs `SET`, or `SET LOCAL` if `is_local`. A `value` of `None` resets the setting to its default.
-    pub(super) fn set(
-        &mut self,
-        name: &str,
-        value: Option<&str>,
-        is_local: bool,
-    ) -> Result<Execution> {
+    pub fn set(&mut self, name: &str, value: Option<&str>, is_local: bool) -> Result<Execution> {
         if !is_local {
             self.set_for_good(name);
         } else if !self.set_local(name)? {
@@ -497,7 +489,7 @@ impl Session {
     }
 
     fn show_streams(&self) -> Result<Execution> {
-        let values = stream::list(&self.worker.catalog.load())
+        let values = list(&self.worker.catalog.load())
             .into_iter()
             .map(|(stream, collection)| {
                 vec![
@@ -559,4 +551,10 @@ fn offset_hours(text: &str) -> Result<String> {
         .with_detail("Cannot specify months or days in a time zone interval."));
     }
     Ok((offset.micros as f64 / 3.6e9).to_string())
+}
+
+/// Creates the error for a `LIVE SELECT` that arrives through an interface that supports only one result per statement.
+fn live_refused() -> Failure {
+    Failure::unsupported("LIVE SELECT here")
+        .with_hint("Use /v1/live over HTTP, Client::live of the SDK, or ndb sql.")
 }

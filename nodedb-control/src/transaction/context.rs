@@ -70,7 +70,7 @@ pub struct StatementContext {
 
 impl StatementContext {
     /// Returns the statement's command. Fails with an internal error if the statement is not in a transaction.
-    pub(crate) fn require_command(&self) -> Result<&Command> {
+    pub fn require_command(&self) -> Result<&Command> {
         let command = self.command.as_ref();
         command.ok_or_else(|| Failure::internal("a nested statement has no transaction"))
     }

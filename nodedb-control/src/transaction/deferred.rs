@@ -64,7 +64,7 @@ pub struct Deferred {
     pub(super) synced: RefCell<Option<crate::node::sync::Writing>>,
     /// The innermost running trigger, if it is on a table of a sync subscription.
     pub(crate) firing: RefCell<Option<nodedb_sync::Trigger>>,
-    pub(crate) replay: super::replay::Replay,
+    pub replay: super::replay::Replay,
     entries: RefCell<Vec<Entry>>,
     modes: RefCell<Vec<Mode>>,
     /// All entries and modes are charged here: the account of the first statement that has added one.

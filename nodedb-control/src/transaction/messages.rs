@@ -42,7 +42,7 @@ impl Messages {
 
     /// Queues a message for a topic. Fails with 53200 if the queued messages together exceed the memory limit of a
     /// statement.
-    pub(crate) fn push(
+    pub fn push(
         &self,
         account: &Arc<MemoryAccount>,
         command: CommandNumber,

@@ -229,7 +229,7 @@ impl Transaction {
     }
 
     /// Whether any table is in use by a statement of this transaction that is waiting for a routine to return.
-    pub(crate) fn has_tables_in_use(&self) -> bool {
+    pub fn has_tables_in_use(&self) -> bool {
         let all = self.in_use.borrow();
         all.iter()
             .filter_map(Weak::upgrade)
@@ -794,13 +794,13 @@ impl Command {
     }
 
     /// Begins a new command of the same transaction to take this one's place, at a new snapshot.
-    pub(crate) fn again(&self) -> Command {
+    pub fn again(&self) -> Command {
         self.transaction.command(self.lock_timeouts)
     }
 }
 
 /// The 40001 error for a row that has changed since the snapshot of the transaction.
-pub(crate) fn changed_meanwhile() -> Failure {
+pub fn changed_meanwhile() -> Failure {
     Failure::new(
         SqlState::SerializationFailure,
         "could not serialize access due to concurrent update",

@@ -15,7 +15,7 @@ pub(crate) type Entry = (CollectionId, IndexId, Box<[u8]>, Box<[u8]>);
 type Steps = Vec<(CommandNumber, Option<RowWrite>)>;
 
 #[derive(Default)]
-pub(crate) struct Replay {
+pub struct Replay {
     /// The id of the sync replica whose changes are being applied. That replica also counts as the writer of rows that
     /// cascades and triggers change.
     pub replica: RefCell<Option<String>>,

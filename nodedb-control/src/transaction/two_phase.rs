@@ -33,6 +33,17 @@ pub(crate) fn staged_bytes(row: &StagedRow) -> usize {
     row.key.len() + row.row.as_ref().map_or(0, |r| r.len()) + expected + 64
 }
 
+/// How far a two-phase commit has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    /// Some participant has not voted to commit.
+    Open,
+    /// All participants have voted to commit, and no decision is known to be durable.
+    Prepared,
+    /// The decision to commit at this timestamp is durable.
+    Committed(CommitTs),
+}
+
 /// One commit. Its participants are the cores that own the shards of its rows.
 struct TwoPhaseCommit {
     dispatcher: Dispatcher,
@@ -44,6 +55,7 @@ struct TwoPhaseCommit {
     cores: Vec<CoreId>,
     /// The core with the lowest shard is asked when the others have voted, and commits.
     last_decides: bool,
+    phase: Phase,
 }
 
 /// Stages the rows of an autocommit statement on their cores and commits them with two-phase commit.
@@ -83,6 +95,11 @@ pub(super) async fn end(
 impl TwoPhaseCommit {
     /// `shards`: ascending, each once.
     fn new(context: &StatementContext, txn: TxnId, shards: Vec<ShardId>) -> TwoPhaseCommit {
+        assert!(!shards.is_empty(), "a commit has a participant");
+        assert!(
+            shards.is_sorted_by(|a, b| a < b),
+            "participants ascend, so the first one logs the decision"
+        );
         let dispatcher = context.worker.dispatcher.clone();
         let cores = dispatcher.owners(shards.iter().copied());
         let mut outcome = context
@@ -101,6 +118,7 @@ impl TwoPhaseCommit {
             shards: shards.into(),
             cores,
             last_decides: false,
+            phase: Phase::Open,
         }
     }
 
@@ -121,6 +139,8 @@ impl TwoPhaseCommit {
         }
         let chunks = match self.prepare(check.is_none()).await {
             Ok(Vote::Committed(commit_ts)) => {
+                assert!(check.is_none(), "reads are validated before the commit");
+                self.phase = Phase::Committed(commit_ts);
                 let committed = self.coordinator();
                 self.cores.retain(|core| Some(*core) != committed);
                 if !self.cores.is_empty() {
@@ -140,6 +160,7 @@ impl TwoPhaseCommit {
             Ok(Vote::Ready(chunks)) => chunks,
             Err(failure) => return self.abort(context, failure).await,
         };
+        self.phase = Phase::Prepared;
         let commit_ts = context.worker.node.clock.next();
         self.statement.note_commit(commit_ts);
         if let Some(check) = check
@@ -154,6 +175,7 @@ impl TwoPhaseCommit {
             (context.worker.node.fatal)(&failure);
             return Err(failure);
         }
+        self.phase = Phase::Committed(commit_ts);
         self.send_outcome_later(context, Outcome::Committed(commit_ts));
         Ok(commit_ts)
     }
@@ -163,6 +185,10 @@ impl TwoPhaseCommit {
         // Not `Scattered::run`: after a failure, the other requests must end before the abort is sent.
         let parts = self.dispatcher.scatter(rows).into_iter();
         let parts = parts.map(|(core, rows)| async move {
+            assert!(
+                rows.is_empty() || self.cores.contains(&core),
+                "rows are staged only on participants"
+            );
             for rows in into_requests(rows, staged_bytes) {
                 let op = Op::Stage(StageRows {
                     txn: self.txn,
@@ -179,6 +205,10 @@ impl TwoPhaseCommit {
 
     /// Asks for every vote. `may_commit`: what was read need not be looked at again.
     async fn prepare(&self, may_commit: bool) -> Result<Vote> {
+        assert!(
+            may_commit || !self.last_decides,
+            "a transaction with reads to validate has a separate decision"
+        );
         let last = self.coordinator();
         if !self.last_decides || self.cores.len() == 1 {
             let may_commit = may_commit && self.cores.len() == 1;
@@ -214,6 +244,10 @@ impl TwoPhaseCommit {
     async fn votes(&self, cores: impl Iterator<Item = CoreId>, may_commit: bool) -> Result<Vote> {
         let mut readers = Vec::new();
         for core in cores {
+            assert!(
+                !may_commit || Some(core) == self.coordinator(),
+                "only the core of the lowest shard commits"
+            );
             let op = Op::Prepare(Prepare {
                 txn: self.txn,
                 participants: self.shards.clone(),
@@ -231,6 +265,10 @@ impl TwoPhaseCommit {
                 Err(failure) => failures.push(failure),
             }
         }
+        assert!(
+            may_commit || committed.is_none(),
+            "a core commits only if it was allowed to"
+        );
         match (failures.into_iter().min_by_key(Failure::retry), committed) {
             (Some(failure), _) => Err(failure),
             (None, Some(commit_ts)) => Ok(Vote::Committed(commit_ts)),
@@ -245,6 +283,11 @@ impl TwoPhaseCommit {
         check: Validate,
         commit_ts: CommitTs,
     ) -> Result<()> {
+        assert_eq!(
+            self.phase,
+            Phase::Prepared,
+            "reads are validated after all votes"
+        );
         let deadline = &context.deadline;
         let statement = context.worker.statement(
             context.session,
@@ -262,6 +305,8 @@ impl TwoPhaseCommit {
     }
 
     async fn decide(&self, commit_ts: CommitTs, chunks: Vec<TxnId>) -> Result<()> {
+        assert_eq!(self.phase, Phase::Prepared, "a decision needs all votes");
+        assert!(chunks.len() <= LOAD_CHUNKS_MAX, "a decision fits one frame");
         let op = Op::CommitDecision(CommitDecision {
             txn: self.txn,
             commit_ts,
@@ -296,6 +341,11 @@ impl TwoPhaseCommit {
     /// Tells every participant. One that cannot log the outcome is read-only from then on and
     /// learns it from the log at its next start.
     async fn send_outcome(&self, outcome: Outcome) {
+        let decided = match self.phase {
+            Phase::Committed(commit_ts) => Outcome::Committed(commit_ts),
+            Phase::Open | Phase::Prepared => Outcome::Aborted,
+        };
+        assert_eq!(outcome, decided, "the outcome is what was decided");
         let mut readers = Vec::new();
         for core in &self.cores {
             let op = Op::Finish(Finish {
@@ -313,7 +363,7 @@ pub(crate) async fn unhindered(
     context: &StatementContext,
     task: impl Future<Output = Result<()>> + 'static,
 ) -> Result<()> {
-    crate::runtime::spawn(&*context.worker.runtime, task)
+    nodedb_bridge::runtime::spawn(&*context.worker.runtime, task)
         .await
         .unwrap_or_else(|| {
             Err(Failure::new(

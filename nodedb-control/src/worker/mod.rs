@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::clock::TimeSource;
+use nodedb_bridge::runtime::Runtime;
 use nodedb_bridge::share::Claimant;
 
 use self::fairness::Fairness;
 use crate::node::polls::Polls;
-use crate::runtime::Runtime;
 
 pub use pump::pump;
 

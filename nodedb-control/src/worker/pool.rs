@@ -1,5 +1,9 @@
 //! The threads of the workers, and how work is handed to them.
+//!
+//! *Control workers* answer clients. *Event workers* run background jobs and consumers, at the priority of queries, so that
+//! a busy consumer takes no time from clients. Both kinds have their own rings to the cores, and can run sessions.
 
+use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::rc::Rc;
@@ -25,7 +29,7 @@ use crate::node::{Node, Worker, cancel, upcall};
 use crate::persist::{audit, sequence};
 use crate::shutdown::{self, FAREWELL, GRACE, Stage};
 
-/// A job for a control worker. It runs to completion on that worker's thread.
+/// A job for a worker. It runs to completion on that worker's thread.
 pub type Job = Box<dyn FnOnce(Rc<Worker>) -> LocalBoxFuture<'static, ()> + Send>;
 
 /// The settings that control how workers communicate with the cores.
@@ -39,6 +43,8 @@ pub struct PoolConfig {
     /// Whether data plane cores that receive a request at the same time are kept on separate CPUs. Set when the machine has
     /// exactly one CPU for each core.
     pub spreads: bool,
+    /// The number of event workers. They get the last ends of the rings.
+    pub event_workers: usize,
 }
 
 struct Member {
@@ -54,9 +60,20 @@ struct Load {
     none_left: Notify,
 }
 
-/// A handle for submitting jobs to the control workers. Clones refer to the same workers.
+/// A handle for submitting jobs to the workers. Clones refer to the same workers.
 #[derive(Clone)]
-pub struct Pool(Arc<[Member]>);
+pub struct Pool {
+    control: Arc<[Member]>,
+    event: Arc<[Member]>,
+}
+
+/// What a worker does besides its jobs.
+enum Duty {
+    /// The first control worker answers the cores' upcalls, so it ends last. The channel closes when the others have ended.
+    First(mpsc::Receiver<Infallible>),
+    Control(mpsc::Sender<Infallible>),
+    Event(mpsc::Sender<Infallible>),
+}
 
 /// The threads of the workers, which are joined when the pool shuts down.
 pub struct Threads {
@@ -64,7 +81,8 @@ pub struct Threads {
     node: Arc<Node>,
 }
 
-/// Starts one control worker thread for each element of `ends`, which holds that worker's ends of the rings to the cores.
+/// Starts one worker thread for each element of `ends`, which holds that worker's ends of the rings to the cores. Panics if
+/// `config` leaves no control worker.
 pub fn start(
     ends: Vec<WorkerEnds>,
     node: &Arc<Node>,
@@ -73,17 +91,27 @@ pub fn start(
 ) -> io::Result<(Pool, Threads)> {
     let mut members = Vec::new();
     let mut threads = Vec::new();
-    let left = Arc::new(AtomicUsize::new(ends.len()));
-    for ends in ends {
+    assert!(config.event_workers < ends.len(), "no control worker");
+    let control_workers = ends.len() - config.event_workers;
+    let (running, ended) = mpsc::channel(1);
+    let mut ended = Some(ended);
+    for (index, ends) in ends.into_iter().enumerate() {
         let (tx, jobs) = mpsc::channel(CONNECTIONS_MAX);
         let load = Arc::new(Load::default());
         members.push(Member {
             jobs: tx,
             load: load.clone(),
         });
-        let (node, snapshots, left) = (node.clone(), snapshots.clone(), left.clone());
-        let name = format!("ndb-control-{}", ends.worker);
-        let body = move || run(ends, node, &snapshots, config, jobs, load, &left);
+        let (duty, name) = match (ended.take(), index.checked_sub(control_workers)) {
+            (Some(ended), _) => (Duty::First(ended), "ndb-control-0".to_owned()),
+            (None, None) => (
+                Duty::Control(running.clone()),
+                format!("ndb-control-{index}"),
+            ),
+            (None, Some(own)) => (Duty::Event(running.clone()), format!("ndb-services-{own}")),
+        };
+        let (node, snapshots) = (node.clone(), snapshots.clone());
+        let body = move || run(ends, node, &snapshots, config, jobs, load, duty);
         let thread = std::thread::Builder::new()
             .name(name)
             .stack_size(STACK_BYTES)
@@ -91,24 +119,35 @@ pub fn start(
         threads.push(thread);
     }
     let node = node.clone();
-    Ok((Pool(members.into()), Threads { threads, node }))
+    let event = members.split_off(control_workers).into();
+    let control = members.into();
+    Ok((Pool { control, event }, Threads { threads, node }))
 }
 
 impl Pool {
-    /// Submits a job to the worker that has the fewest jobs. Fails with 53300 if its queue is full, and with 57P01 if it
-    /// has stopped.
+    /// Submits a job to the control worker that has the fewest jobs. Fails with 53300 if its queue is full, and with 57P01
+    /// if it has stopped.
     pub fn submit(&self, job: Job) -> Result<()> {
-        let least = self
-            .0
-            .iter()
-            .min_by_key(|m| m.load.jobs.load(Ordering::Relaxed))
-            .ok_or_else(|| Failure::internal("a node without workers"))?;
-        Pool::submit_to(least, job)
+        Pool::submit_to_least_busy(&self.control, job)
     }
 
-    /// Submits a job to the first worker, which runs the node's own tasks.
+    /// Submits a job to the event worker that has the fewest jobs. Fails with 53300 if its queue is full, and with 57P01 if
+    /// it has stopped.
+    pub fn submit_background(&self, job: Job) -> Result<()> {
+        Pool::submit_to_least_busy(&self.event, job)
+    }
+
+    /// Submits a job to the first control worker, which runs the listeners and the node's startup.
     pub fn submit_to_first(&self, job: Job) -> Result<()> {
-        Pool::submit_to(&self.0[0], job)
+        Pool::submit_to(&self.control[0], job)
+    }
+
+    fn submit_to_least_busy(members: &[Member], job: Job) -> Result<()> {
+        let least = members
+            .iter()
+            .min_by_key(|member| member.load.jobs.load(Ordering::Relaxed))
+            .ok_or_else(|| Failure::internal("a node without workers"))?;
+        Pool::submit_to(least, job)
     }
 
     fn submit_to(member: &Member, job: Job) -> Result<()> {
@@ -144,9 +183,18 @@ fn run(
     config: PoolConfig,
     mut jobs: mpsc::Receiver<Job>,
     load: Arc<Load>,
-    left: &AtomicUsize,
+    duty: Duty,
 ) {
-    schedule::prompt();
+    let is_event_worker = matches!(duty, Duty::Event(_));
+    let (ended, _running) = match duty {
+        Duty::First(ended) => (Some(ended), None),
+        Duty::Control(running) | Duty::Event(running) => (None, Some(running)),
+    };
+    if is_event_worker {
+        schedule::low_priority();
+    } else {
+        schedule::prompt();
+    }
     let of_node = node.clone();
     let offloads = node.offload.get().is_some();
     let _governed = offloads
@@ -156,10 +204,16 @@ fn run(
         .build_local(LocalOptions::default())
         .expect("a worker needs its runtime");
     runtime.block_on(async move {
-        let tasks = TokioRuntime::new(node.clock.time().clone(), node.polls.clone());
+        // The histogram tells how long clients wait, so it leaves the event workers out.
+        let polls = if is_event_worker {
+            Arc::default()
+        } else {
+            node.polls.clone()
+        };
+        let tasks = TokioRuntime::new(node.clock.time().clone(), polls);
         let (index, upcalls) = (ends.worker, std::mem::take(&mut ends.upcalls));
         let dispatcher = Dispatcher::of_ends(&mut ends, config.streams_max, tasks);
-        if config.spreads {
+        if config.spreads && !is_event_worker {
             dispatcher.spread_over(schedule::processors());
         }
         let slot = snapshots.slot(index as usize);
@@ -169,7 +223,7 @@ fn run(
             ends.pump,
             upcalls,
             dispatcher,
-            config.spin_ns,
+            if is_event_worker { 0 } else { config.spin_ns },
             move |call| {
                 upcall::answer(&asked, call);
             },
@@ -195,9 +249,13 @@ fn run(
                 () = &mut stopping => break,
             }
         }
-        // The last one to leave: no session is left anywhere.
-        let may_write = node.cluster().is_none_or(|cluster| cluster.is_leading());
-        if left.fetch_sub(1, Ordering::SeqCst) == 1 && may_write {
+        let Some(mut ended) = ended else {
+            return;
+        };
+        drop(jobs);
+        ended.recv().await;
+        // No session is left anywhere.
+        if node.cluster().is_none_or(|cluster| cluster.is_leading()) {
             let close = async {
                 sequence::close(&worker).await;
                 audit::close(&worker).await;

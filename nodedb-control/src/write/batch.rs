@@ -16,11 +16,11 @@ use std::sync::Arc;
 use futures::channel::oneshot;
 use nodedb_bridge::key_operation::{PlacedOperation, Run};
 use nodedb_bridge::request::Op;
+use nodedb_bridge::runtime::until;
 use nodedb_types::{ActorId, Failure, Result, SqlState};
 use tokio::sync::Notify;
 
 use crate::node::batches::{Batch, Batches, OperationTables};
-use crate::runtime::until;
 use crate::transaction::StatementContext;
 use crate::transaction::locks::table;
 

@@ -23,11 +23,11 @@ mod pipeline;
 mod portion;
 pub mod row_locks;
 pub mod staged;
-pub(crate) mod sync;
-pub(crate) mod topic;
+pub mod sync;
+pub mod topic;
 mod tracked;
 pub(crate) mod trigger;
-pub(crate) mod unique;
+pub mod unique;
 pub mod writable_cte;
 
 use std::rc::Rc;
@@ -162,7 +162,7 @@ async fn enter(context: &StatementContext, plan: &WritePlan) -> Result<()> {
 }
 
 /// Runs a nested write as a complete statement, with its own retries and constraint checks.
-pub(crate) struct WholeStatement;
+pub struct WholeStatement;
 
 impl Writer for WholeStatement {
     async fn run(

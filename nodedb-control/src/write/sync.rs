@@ -71,11 +71,7 @@ pub(super) fn is_pulled(context: &StatementContext, table: &Collection) -> bool 
 }
 
 /// Writes rows of `sys.sync`, each key at most once.
-pub(crate) async fn put(
-    context: &StatementContext,
-    command: &Command,
-    rows: Vec<RowWrite>,
-) -> Result<()> {
+pub async fn put(context: &StatementContext, command: &Command, rows: Vec<RowWrite>) -> Result<()> {
     for rows in into_requests(rows, write_bytes) {
         if !rows.is_empty() {
             write_system(context, command, SYNC, rows).await?;
@@ -85,11 +81,7 @@ pub(crate) async fn put(
 }
 
 /// Locks the row with these key bytes until the transaction ends. Returns whether the row exists.
-pub(crate) async fn lock(
-    context: &StatementContext,
-    table: &Collection,
-    key: &[u8],
-) -> Result<bool> {
+pub async fn lock(context: &StatementContext, table: &Collection, key: &[u8]) -> Result<bool> {
     let config = &context.worker.node.config;
     let shard = table.shard_of(key, config.key_seed, config.shards);
     let rows = LockRows {
@@ -220,7 +212,7 @@ struct Stamping {
     now_us: u64,
 }
 
-pub(crate) fn stamps_entry(key: Vec<u8>, stamps: &Stamps) -> Entry {
+pub fn stamps_entry(key: Vec<u8>, stamps: &Stamps) -> Entry {
     Entry::new(key, stamps.version(), stamps.is_deleted(), stamps)
 }
 
@@ -286,7 +278,7 @@ async fn stamp(
 }
 
 /// A value as a JSON string in the text format, or null.
-pub(crate) fn as_text(value: &Value) -> serde_json::Value {
+pub fn as_text(value: &Value) -> serde_json::Value {
     (!value.is_null()).then(|| formatted(value)).into()
 }
 

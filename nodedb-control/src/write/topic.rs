@@ -118,7 +118,7 @@ async fn append_to(
 }
 
 /// Deletes the oldest messages of a partition, in the caller's transaction.
-pub(crate) async fn trim(
+pub async fn trim(
     context: &StatementContext,
     topic: &Collection,
     partition: u16,

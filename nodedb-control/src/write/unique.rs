@@ -192,7 +192,7 @@ async fn update(
 
 /// Inserts the unique index entries that were postponed while a replica's changes were applied. This ends the relaxed
 /// replay.
-pub(crate) async fn write_postponed(context: &StatementContext, command: &Command) -> Result<()> {
+pub async fn write_postponed(context: &StatementContext, command: &Command) -> Result<()> {
     let catalog = command.transaction.catalog();
     for ((table, id), new) in command.transaction.deferred.replay.finish() {
         // A trigger may have dropped the index.

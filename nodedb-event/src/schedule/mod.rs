@@ -1,185 +1,188 @@
-//! The scheduler: decides when background work runs.
+//! Runs the statements of `CREATE SCHEDULE` at their times.
 //!
-//! The work itself runs in the control plane, behind the port [`Submit`]. The [`Scheduler`] has no thread and no timer.
-//! It reads an injected clock whenever it is polled, so tests and the simulation can step it. In the server, a task of
-//! the event plane polls it ([`SchedulerHandle`]).
+//! [`Schedules::start_due`] starts a task for each schedule that is due soon. The task sleeps until then, and makes one
+//! run at a time through the port [`Database`]:
 //!
-//! The life cycle of an entry:
+//! 1. A session of the owner begins a transaction and inserts the run's row, whose key is the due time (S2).
+//! 2. The statement runs in that transaction, and the row gets its result. So a crash leaves both or neither.
+//! 3. After a failure, the row is written by itself. A failed run is not repeated.
 //!
-//! 1. It is due at once when the scheduler starts.
-//! 2. When it is due, it is submitted. It never has two runs at a time, and it does not wait for other entries.
-//! 3. When the run has ended, the entry pauses according to its [`Cadence`]. A failure is logged and changes nothing.
-//! 4. When the scheduler stops, running work is asked to end early, and nothing more is submitted.
+//! A procedure that commits also commits the row. So does a statement that cannot run in a transaction, before it begins.
+//! If the server stops during such a run, its status stays `started` and it is not repeated.
 
-mod task;
-#[cfg(test)]
-mod tests;
+mod port;
 
-use std::pin::Pin;
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
-use std::time::Duration;
+use std::sync::atomic::{AtomicI64, Ordering};
 
-use nodedb_bridge::clock::TimeSource;
-use nodedb_bridge::port::{Completion, Submit, Work};
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_bridge::cron::{Run, Schedule};
+use nodedb_bridge::share::{Permit, Shares};
+use nodedb_types::limits::{SCHEDULE_RUNS_MAX, SCHEDULE_RUNS_OF_OWNER_MAX};
+use nodedb_types::{CollectionId, Result, RoleId, SqlState};
+use tokio::sync::Semaphore;
 
-pub use task::SchedulerHandle;
+pub use port::Database;
 
-/// How often a background job runs, expressed as the pause between the end of one run and the start of the next.
-#[derive(Clone, Copy, Debug)]
-pub struct Cadence {
-    pause_min: Duration,
-    /// The pause is also at least this many times as long as the run.
-    pause_factor: u32,
+const SECOND_US: i64 = 1_000_000;
+/// A task sleeps at most this long. It is longer than the pause of the job, so no run starts late.
+const SOON_US: i64 = 3 * SECOND_US / 2;
+/// The pause after the row of a run could not be written.
+const RETRY_US: i64 = 10 * SECOND_US;
+/// The pause of a run whose owner has its share of the node's runs.
+const SHARE_WAIT_NS: u64 = 20_000_000;
+
+/// The tasks and next due times of one database's schedules.
+pub struct Schedules {
+    /// Each with when its task is needed next, in microseconds since 1970. The task holds a second reference.
+    known: HashMap<CollectionId, (Arc<Schedule>, Arc<AtomicI64>)>,
+    /// The runs of all databases (B2).
+    all_runs: Shares,
+    /// The runs of each owner in this database, which wait in order.
+    runs_of: HashMap<RoleId, Arc<Semaphore>>,
 }
 
-impl Cadence {
-    /// Creates a cadence with a fixed pause between the runs of a job.
-    pub fn pausing(pause: Duration) -> Cadence {
-        Cadence {
-            pause_min: pause,
-            pause_factor: 0,
+impl Schedules {
+    /// Creates the state for one database. All databases of a node must share `all_runs`, which limits their runs together.
+    pub fn new(all_runs: Shares) -> Schedules {
+        Schedules {
+            known: HashMap::new(),
+            all_runs,
+            runs_of: HashMap::new(),
         }
     }
 
-    /// Lengthens the pause after a slow run, to `factor` times the duration of that run.
-    #[must_use]
-    pub fn throttled(self, factor: u32) -> Cadence {
-        Cadence {
-            pause_factor: factor,
-            ..self
+    /// Starts a task for each schedule that is due soon and has none. Call it about once a second.
+    pub fn start_due(&mut self, database: &impl Database) {
+        let now_us = database.now_us();
+        let has_task = |due: &Arc<AtomicI64>| Arc::strong_count(due) > 1;
+        self.known
+            .retain(|_, (schedule, due)| has_task(due) || database.is_current(schedule));
+        self.runs_of.retain(|_, runs| Arc::strong_count(runs) > 1);
+        for schedule in database.schedules() {
+            let (_, due) = self
+                .known
+                .entry(schedule.id)
+                .or_insert_with(|| (schedule.clone(), Arc::default()));
+            if has_task(due)
+                || due.load(Ordering::Relaxed) > now_us + SOON_US
+                || database.is_paused(&schedule)
+            {
+                continue;
+            }
+            let own = self.runs_of.entry(schedule.access.owner);
+            let own = own.or_insert_with(|| Arc::new(Semaphore::new(SCHEDULE_RUNS_OF_OWNER_MAX)));
+            let task = Task {
+                database: database.clone(),
+                schedule,
+                own_runs: own.clone(),
+                all_runs: self.all_runs.clone(),
+            };
+            database.runtime().spawn(Box::pin(task.serve(due.clone())));
         }
     }
+}
 
-    fn pause_ns(self, run_ns: u64) -> u64 {
-        let min_ns = u64::try_from(self.pause_min.as_nanos()).unwrap_or(u64::MAX);
-        min_ns.max(run_ns.saturating_mul(u64::from(self.pause_factor)))
+struct Task<D> {
+    database: D,
+    schedule: Arc<Schedule>,
+    /// A run needs a permit of each.
+    own_runs: Arc<Semaphore>,
+    all_runs: Shares,
+}
+
+impl<D: Database> Task<D> {
+    async fn serve(self, due_us: Arc<AtomicI64>) {
+        let next_us = self.run_due().await.unwrap_or_else(|failure| {
+            if !self.database.must_stop() {
+                tracing::warn!(schedule = %self.schedule.name, "could not run a schedule: {failure}");
+            }
+            self.database.now_us() + RETRY_US
+        });
+        due_us.store(next_us, Ordering::Relaxed);
     }
-}
 
-/// Submits background jobs when they are due. It does nothing until [`Scheduler::start`] is called.
-pub struct Scheduler {
-    time: Arc<dyn TimeSource>,
-    control: Arc<dyn Submit>,
-    entries: Vec<Entry>,
-    /// Shared with the runs. Each start makes a new flag, so that runs from before a stop still end early.
-    stop: Arc<AtomicBool>,
-}
+    /// Whether the schedule still has this definition, and may run.
+    fn goes_on(&self) -> bool {
+        let (database, schedule) = (&self.database, &self.schedule);
+        database.is_current(schedule) && !database.must_stop() && !database.is_paused(schedule)
+    }
 
-struct Entry {
-    work: Work,
-    cadence: Cadence,
-    /// In nanoseconds of the monotonic clock.
-    due_ns: u64,
-    run: Option<Run>,
-}
+    async fn sleep(&self, ns: u64) {
+        let runtime = self.database.runtime();
+        runtime.sleep_until(runtime.now_ns() + ns).await;
+    }
 
-struct Run {
-    started_ns: u64,
-    stop: Arc<AtomicBool>,
-    completion: Completion,
-}
-
-impl Scheduler {
-    pub fn new(
-        time: Arc<dyn TimeSource>,
-        control: Arc<dyn Submit>,
-        list: impl IntoIterator<Item = (Work, Cadence)>,
-    ) -> Scheduler {
-        let entry = |(work, cadence)| Entry {
-            work,
-            cadence,
-            due_ns: 0,
-            run: None,
-        };
-        Scheduler {
-            time,
-            control,
-            entries: list.into_iter().map(entry).collect(),
-            stop: Arc::new(AtomicBool::new(true)),
+    /// Waits for one of the node's runs. `None` if the schedule has ended meanwhile.
+    async fn share(&self) -> Option<Permit> {
+        while self.goes_on() {
+            let claimant = self.database.claimant(self.schedule.access.owner);
+            if let Some(permit) = self.all_runs.take(claimant, SCHEDULE_RUNS_MAX) {
+                return Some(permit);
+            }
+            self.sleep(SHARE_WAIT_NS).await;
         }
+        None
     }
 
-    /// Starts the scheduler and makes every job due at once. Does nothing if it is already started.
-    pub fn start(&mut self) {
-        if self.is_stopped() {
-            self.stop = Arc::default();
-            self.entries.iter_mut().for_each(|entry| entry.due_ns = 0);
-        }
-    }
-
-    /// Stops submitting jobs, and asks running jobs to end early.
-    pub fn stop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether no job was running when the scheduler was last polled.
-    pub fn is_idle(&self) -> bool {
-        self.entries.iter().all(|entry| entry.run.is_none())
-    }
-
-    /// Collects the jobs that have finished and submits those that are due. Returns the time until the next job is due, if
-    /// any is waiting. `cx` is woken when a job finishes.
-    pub fn poll(&mut self, cx: &mut Context<'_>) -> Option<Duration> {
-        let (now_ns, is_stopped) = (self.time.monotonic_ns(), self.is_stopped());
-        for entry in &mut self.entries {
-            entry.collect(now_ns, cx);
-            if !is_stopped && entry.run.is_none() && entry.due_ns <= now_ns {
-                entry.submit(&*self.control, &self.stop, now_ns);
-                entry.collect(now_ns, cx);
+    /// Makes the runs that are due now or soon. Returns the next due time.
+    async fn run_due(&self) -> Result<i64> {
+        let (database, schedule) = (&self.database, &self.schedule);
+        let mut last = database.last_run(schedule).await?.map(|run| run.due);
+        while let Some(next) = schedule.next(last) {
+            let wait_us = next * SECOND_US - database.now_us();
+            if wait_us > SOON_US || !self.goes_on() {
+                return Ok(next * SECOND_US);
+            }
+            if wait_us > 0 {
+                self.sleep(wait_us as u64 * 1000).await;
+                continue;
+            }
+            let permits = (self.own_runs.acquire().await, self.share().await);
+            database.reload_pause(schedule).await?;
+            if permits.1.is_some() && self.goes_on() {
+                let (due, is_run) = schedule.choose(next, database.now_us() / SECOND_US);
+                self.handle(due, is_run).await?;
+                database.prune(schedule).await?;
+                last = Some(due);
             }
         }
-        let waiting = self.entries.iter().filter(|entry| entry.run.is_none());
-        let due_ns = waiting.map(|entry| entry.due_ns).min();
-        let due_ns = due_ns.filter(|_| !is_stopped)?;
-        Some(Duration::from_nanos(due_ns.saturating_sub(now_ns)))
+        Ok(i64::MAX)
     }
 
-    fn is_stopped(&self) -> bool {
-        self.stop.load(Ordering::Relaxed)
-    }
-}
-
-impl Entry {
-    fn submit(&mut self, control: &dyn Submit, stop: &Arc<AtomicBool>, now_ns: u64) {
-        match control.submit(self.work.clone(), stop.clone()) {
-            Ok(completion) => {
-                self.run = Some(Run {
-                    started_ns: now_ns,
-                    stop: stop.clone(),
-                    completion,
-                });
-            }
-            Err(failure) => self.ended(Err(failure), now_ns, now_ns),
-        }
-    }
-
-    /// Forgets the run if it has ended.
-    fn collect(&mut self, now_ns: u64, cx: &mut Context<'_>) {
-        let Some(run) = &mut self.run else {
-            return;
+    /// Leaves a row for this due time in the history.
+    async fn handle(&self, due: i64, is_run: bool) -> Result<()> {
+        let (database, schedule) = (&self.database, &self.schedule);
+        let run = Run {
+            due,
+            started_us: is_run.then(|| database.now_us()),
+            duration_us: None,
+            status: if is_run { "started" } else { "missed" }.to_owned(),
+            sqlstate: None,
+            result: None,
         };
-        let Poll::Ready(outcome) = Pin::new(&mut run.completion).poll(cx) else {
-            return;
+        if !is_run {
+            return database.record(schedule, &run).await;
+        }
+        let started_ns = database.runtime().now_ns();
+        let finished = |status: &str, result: &str| Run {
+            duration_us: Some(((database.runtime().now_ns() - started_ns) / 1000) as i64),
+            status: status.to_owned(),
+            result: Some(result.to_owned()),
+            ..run.clone()
         };
-        // An interrupted run earns no pause: the next start resumes its work.
-        if !run.stop.load(Ordering::Relaxed) {
-            let outcome = outcome.unwrap_or_else(|_| Err(Failure::internal("its task has ended")));
-            let started_ns = run.started_ns;
-            self.ended(outcome, started_ns, now_ns);
+        let succeeded = |tag: &str| finished("succeeded", tag);
+        let Err(failure) = database.run_as_owner(schedule, &run, &succeeded).await else {
+            return Ok(());
+        };
+        // Nothing is wrong with the run itself, so it stays due.
+        if database.is_shutting_down() || failure.code() == SqlState::TooManyConnections {
+            return Err(failure);
         }
-        self.run = None;
-    }
-
-    fn ended(&mut self, outcome: Result<()>, started_ns: u64, now_ns: u64) {
-        self.due_ns = now_ns.saturating_add(self.cadence.pause_ns(now_ns - started_ns));
-        if let Err(failure) = outcome
-            && failure.code() != SqlState::AdminShutdown
-        {
-            let Work::Job(job) = self.work;
-            tracing::warn!(job, "a background job has failed: {failure}");
-        }
+        let failed = Run {
+            sqlstate: Some(failure.sqlstate().to_owned()),
+            ..finished("failed", failure.message())
+        };
+        database.record(schedule, &failed).await
     }
 }

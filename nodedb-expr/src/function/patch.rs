@@ -42,15 +42,19 @@ fn steps(pointer: &str) -> Result<Vec<String>> {
     let Some(steps) = pointer.strip_prefix('/') else {
         return match pointer {
             "" => Ok(Vec::new()),
-            _ => Err(refused(format!("\"{pointer}\" is no JSON pointer"))
-                .with_hint("A JSON pointer begins with a slash, such as /address/city.")),
+            _ => Err(
+                refused(format!("\"{pointer}\" is not a valid JSON pointer"))
+                    .with_hint("A JSON pointer begins with a slash, such as /address/city."),
+            ),
         };
     };
     let step = |step: &str| {
         let is_escaped = |rest: &str| rest.starts_with('0') || rest.starts_with('1');
         match step.split('~').skip(1).all(is_escaped) {
             true => Ok(step.replace("~1", "/").replace("~0", "~")),
-            false => Err(refused(format!("\"{pointer}\" is no JSON pointer"))),
+            false => Err(refused(format!(
+                "\"{pointer}\" is not a valid JSON pointer"
+            ))),
         }
     };
     steps.split('/').map(step).collect()
@@ -65,7 +69,7 @@ fn place(step: &str) -> Option<usize> {
 
 fn missing(step: &str) -> Failure {
     refused(format!(
-        "a JSON patch names \"{step}\", which the document does not have"
+        "the JSON patch refers to \"{step}\", which does not exist in the document"
     ))
 }
 
@@ -170,12 +174,12 @@ fn apply(document: &mut Json, operation: &Json) -> Result<()> {
     let text = |name: &str| match operation.get(name) {
         Some(Json::String(text)) => Ok(text.as_str()),
         _ => Err(refused(format!(
-            "an operation of a JSON patch has no text \"{name}\""
+            "a JSON patch operation requires the string member \"{name}\""
         ))),
     };
     let value = || {
         let value = operation.get("value");
-        value.ok_or_else(|| refused("an operation of a JSON patch has no \"value\""))
+        value.ok_or_else(|| refused("a JSON patch operation requires the member \"value\""))
     };
     let name = text("op")?;
     let path = steps(text("path")?)?;
@@ -190,7 +194,7 @@ fn apply(document: &mut Json, operation: &Json) -> Result<()> {
         "move" => {
             let from = steps(text("from")?)?;
             if path.len() > from.len() && path.starts_with(&from) {
-                return Err(refused("a JSON patch moves a value into itself"));
+                return Err(refused("a JSON patch cannot move a value into itself"));
             }
             let value = copy_at(&remove(document, &from)?, path.len())?;
             add(document, &path, value)
@@ -202,15 +206,13 @@ fn apply(document: &mut Json, operation: &Json) -> Result<()> {
         "test" => match is_equal(find(document, &path)?, value()?) {
             true => Ok(()),
             false => Err(
-                refused("a test of a JSON patch has failed").with_detail(format!(
-                    "The document has another value at \"{}\".",
+                refused("a \"test\" operation of the JSON patch failed").with_detail(format!(
+                    "The document has a different value at \"{}\".",
                     text("path")?
                 )),
             ),
         },
-        other => Err(refused(format!(
-            "\"{other}\" is no operation of a JSON patch"
-        ))),
+        other => Err(refused(format!("unknown JSON patch operation \"{other}\""))),
     }
 }
 

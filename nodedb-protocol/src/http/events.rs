@@ -17,6 +17,12 @@ use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
+use nodedb_control::catalog::stream;
+use nodedb_control::node::Worker;
+use nodedb_control::session::Session;
+use nodedb_control::shutdown::{FAREWELL, Stage, stopping, terminated};
+use nodedb_services::stream::changes::Change;
+use nodedb_services::stream::subscription::Subscription;
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -24,11 +30,6 @@ use tokio::time::Instant;
 use super::routes::Segment;
 use super::{Server, body, failed, problem};
 use crate::login::Admitted;
-use nodedb_control::node::Worker;
-use nodedb_control::session::stream::changes::Change;
-use nodedb_control::session::stream::subscription::Subscription;
-use nodedb_control::session::{Session, stream};
-use nodedb_control::shutdown::{FAREWELL, Stage, stopping, terminated};
 
 /// Silence before a comment is sent.
 const HEARTBEAT: Duration = Duration::from_secs(15);

@@ -14,6 +14,7 @@ use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
 use nodedb_control::session::json_value::check_exact;
 use nodedb_control::shutdown::{Stage, stopping};
+use nodedb_services::sync;
 use nodedb_sync::{CHANGE_BYTES_MAX, PullRequest, PushRequest, to_json};
 use nodedb_types::role::Role;
 use nodedb_types::{Failure, Result, SqlState};
@@ -36,7 +37,7 @@ pub(super) async fn push(
     request: Request,
 ) -> Response {
     let push: Handler<PushRequest> =
-        |session, body| Box::pin(async move { Ok(to_json(&session.push(body).await?)) });
+        |session, body| Box::pin(async move { Ok(to_json(&sync::push(session, body).await?)) });
     answer(server, (origin, role), request, push).await
 }
 
@@ -46,7 +47,7 @@ pub(super) async fn pull(
     Extension(role): Extension<Arc<Role>>,
     request: Request,
 ) -> Response {
-    let pull: Handler<PullRequest> = |session, body| Box::pin(session.pull(body));
+    let pull: Handler<PullRequest> = |session, body| Box::pin(sync::pull(session, body));
     answer(server, (origin, role), request, pull).await
 }
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use nodedb_control::node::plans::Prepared;
 use nodedb_control::session::Session;
-use nodedb_control::session::live::{Event, LiveQueries, Update};
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_services::live::{Event, LiveQueries, Update};
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
 use nodedb_types::wire::Kind;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};

@@ -17,7 +17,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONTENT_TYPE, HOST, LOCATION, RETRY_AFTER, USER_AGENT};
 use hyper::{Method, Uri};
 use hyper_util::rt::TokioIo;
-use nodedb_control::node::outbound::{Answer, Client, Outbound, Request, undelivered};
+use nodedb_bridge::outbound::{Answer, Client, Outbound, Request, undelivered};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;

@@ -1,4 +1,4 @@
-//! The RESP part of the expiry job (`nodedb_control::expiry`). It deletes expired keys, and the items of deleted keys.
+//! The RESP part of the expiry job (`nodedb_services::retention::expiry`). It deletes expired keys, and the items of deleted keys.
 
 use std::sync::Arc;
 
@@ -7,7 +7,11 @@ use arrow::datatypes::Int64Type;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::key_operation::KeyOperation;
-use nodedb_control::expiry::KeyTables;
+use nodedb_control::background::JobContext;
+use nodedb_control::catalog::Snapshot;
+use nodedb_control::node::activity::{Origin, Protocol};
+use nodedb_control::session::Session;
+use nodedb_services::retention::expiry::KeyTables;
 use nodedb_types::{Collection, CollectionId, DataType, Result, SqlState, Value, key};
 
 use super::command::Step;
@@ -16,10 +20,6 @@ use super::generic;
 use super::query::{Query, Table};
 use super::reply::Version;
 use super::words::Call;
-use nodedb_control::background::JobContext;
-use nodedb_control::catalog::Snapshot;
-use nodedb_control::node::activity::{Origin, Protocol};
-use nodedb_control::session::Session;
 
 /// Keys whose items are deleted in one go.
 const KEYS_MAX: i64 = 256;

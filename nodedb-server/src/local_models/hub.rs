@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nodedb_control::node::outbound::{Outbound, Request};
+use nodedb_bridge::outbound::{Outbound, Request};
 use nodedb_protocol::outbound::Http;
 use nodedb_types::Result;
 use tokio::sync::Mutex;

@@ -22,8 +22,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::outbound::undelivered;
 use nodedb_control::node::model::LocalModels;
-use nodedb_control::node::outbound::undelivered;
 use nodedb_protocol::outbound::Http;
 use nodedb_types::{Failure, Result};
 use tokio::sync::{OnceCell, Semaphore};

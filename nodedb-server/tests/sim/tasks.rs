@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::clock::TimeSource;
-use nodedb_control::runtime::Runtime;
+use nodedb_bridge::runtime::Runtime;
 
 use crate::workload::random::Random;
 

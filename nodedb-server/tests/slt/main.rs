@@ -102,10 +102,15 @@ fn sample(files: &[PathBuf], first: usize) -> Vec<PathBuf> {
     files.iter().skip(first).step_by(16).cloned().collect()
 }
 
+/// The folder of RisingLight's SQL tests. If it is missing, this records a skip.
+fn risinglight() -> Option<PathBuf> {
+    let source = "tests/sql of github.com/risinglightdb/risinglight";
+    suite("risinglight/sql", source)
+}
+
 #[test]
 fn risinglight_files() {
-    let source = "tests/sql of github.com/risinglightdb/risinglight";
-    let Some(folder) = suite("risinglight/sql", source) else {
+    let Some(folder) = risinglight() else {
         return;
     };
     let known =

@@ -6,7 +6,7 @@ use nodedb_sql::parse::{Statement, parse};
 use nodedb_sql::print;
 
 use crate::script::Expected;
-use crate::{files, script, suite};
+use crate::{files, risinglight, script};
 
 /// What is wrong with the printed form of a statement, if anything.
 fn fault(statement: &Statement) -> Option<String> {
@@ -22,7 +22,7 @@ fn fault(statement: &Statement) -> Option<String> {
 fn every_statement_survives_parse_print_parse() {
     let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/slt");
     let folders = [own.join("sql"), own.join("session")].into_iter();
-    let folders: Vec<_> = folders.chain(suite("risinglight/sql")).collect();
+    let folders: Vec<_> = folders.chain(risinglight()).collect();
     let check = move || {
         let (mut count, mut faults) = (0, Vec::new());
         let all = folders.iter().flat_map(|folder| files(folder));

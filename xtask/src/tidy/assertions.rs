@@ -6,14 +6,18 @@ use super::Problem;
 use super::lexer::{Line, find_word};
 use super::tree::Tree;
 
-const FOLDERS: &[&str] = &[
-    "nodedb-data/src/backup/",
-    "nodedb-data/src/shard/",
-    "nodedb-data/src/store/",
-    "nodedb-data/src/wal/",
+/// Each folder, and the assertions that it needs in 1,000 lines, blank lines and comments included. The number is lower
+/// where much of the code handles input from clients or other nodes, which must not be asserted on.
+const FOLDERS: &[(&str, usize)] = &[
+    ("nodedb-cluster/src/", 5),
+    ("nodedb-cluster/src/log/", 8),
+    ("nodedb-control/src/transaction/", 3),
+    ("nodedb-data/src/backup/", 8),
+    ("nodedb-data/src/core/replica/", 8),
+    ("nodedb-data/src/shard/", 8),
+    ("nodedb-data/src/store/", 8),
+    ("nodedb-data/src/wal/", 8),
 ];
-/// Assertions in 1,000 lines, blank lines and comments included.
-const DENSITY_MIN: usize = 8;
 const MACROS: &[&str] = &[
     "assert!",
     "assert_eq!",
@@ -27,11 +31,11 @@ const MACROS: &[&str] = &[
 pub(crate) fn check(tree: &Tree) -> Vec<Problem> {
     FOLDERS
         .iter()
-        .filter_map(|folder| check_folder(tree, folder))
+        .filter_map(|&(folder, density_min)| check_folder(tree, folder, density_min))
         .collect()
 }
 
-fn check_folder(tree: &Tree, folder: &str) -> Option<Problem> {
+fn check_folder(tree: &Tree, folder: &str, density_min: usize) -> Option<Problem> {
     let lines: Vec<&Line> = tree
         .rust()
         .filter(|(path, _)| path.starts_with(folder) && !is_test_file(path))
@@ -39,7 +43,7 @@ fn check_folder(tree: &Tree, folder: &str) -> Option<Problem> {
         .filter(|line| !line.test)
         .collect();
     let found = lines.iter().filter(|line| is_assertion(line)).count();
-    let needed = (lines.len() * DENSITY_MIN).div_ceil(1000);
+    let needed = (lines.len() * density_min).div_ceil(1000);
     (found < needed).then(|| {
         Problem::new(
             folder,
@@ -48,7 +52,7 @@ fn check_folder(tree: &Tree, folder: &str) -> Option<Problem> {
                 "{found} assertions in {} lines, {needed} are needed",
                 lines.len()
             ),
-            "assert the invariants of the new code; invalid bytes from disk must stay an error",
+            "assert the invariants of the new code; invalid input from a disk, a client or a peer must stay an error",
         )
     })
 }

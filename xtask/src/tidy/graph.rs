@@ -62,6 +62,20 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "nodedb-services",
+        &[
+            "nodedb-types",
+            "nodedb-bridge",
+            "nodedb-event",
+            "nodedb-sql",
+            "nodedb-expr",
+            "nodedb-planner",
+            "nodedb-query",
+            "nodedb-control",
+            "nodedb-sync",
+        ],
+    ),
+    (
         "nodedb-protocol",
         &[
             "nodedb-types",
@@ -71,6 +85,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "nodedb-executor",
             "nodedb-query",
             "nodedb-control",
+            "nodedb-services",
             "nodedb-sync",
         ],
     ),
@@ -87,6 +102,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "nodedb-executor",
             "nodedb-query",
             "nodedb-control",
+            "nodedb-services",
             "nodedb-protocol",
             "nodedb-sql",
             "nodedb-client",

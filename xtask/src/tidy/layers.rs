@@ -15,8 +15,8 @@ use super::tree::{File, Tree, is_test_file};
 const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-bridge",
-        "clock expression ffi flag key_operation report schedule set_aside share upcall account \
-         descriptors op threads trace wake event live offload plan port reply request wiring",
+        "clock cron expression ffi flag key_operation outbound report schedule set_aside share \
+         runtime upcall account descriptors op threads trace wake event live offload plan port reply request wiring",
     ),
     (
         "nodedb-cli",
@@ -35,8 +35,8 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-control",
-        "random runtime shutdown dispatch catalog node background persist transaction execute \
-         write ddl session expiry worker",
+        "random shutdown dispatch catalog node background persist transaction execute \
+         write ddl session worker",
     ),
     (
         "nodedb-data",
@@ -45,7 +45,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-event",
-        "bus log schedule watch shared feed live stream plane",
+        "bus log retry schedule scheduler webhook watch shared feed live stream plane",
     ),
     ("nodedb-executor", "ledger run explain"),
     (
@@ -69,6 +69,11 @@ const ORDERS: &[(&str, &str)] = &[
         "nodedb-server",
         "data_dir local_models planted time backup log processors config certificate jobs memory \
          sockets temporary traces planes cluster embedded node",
+    ),
+    (
+        "nodedb-services",
+        "stream topic group live consumer trigger webhook embedding view supervisor schedule \
+         retention listing sync functions statements",
     ),
     (
         "nodedb-sql",

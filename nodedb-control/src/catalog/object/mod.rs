@@ -22,6 +22,7 @@ mod webhook;
 
 use std::sync::Arc;
 
+use nodedb_bridge::cron::Schedule;
 use nodedb_expr::extension::Extension;
 use nodedb_expr::property_graph::PropertyGraph;
 use nodedb_expr::routine::Routine;
@@ -34,7 +35,6 @@ use serde_json::{Map, Value as Json, json};
 use super::dependency::Address;
 use super::group::Group;
 use super::model::Model;
-use super::schedule::Schedule;
 use super::system::{corrupt, json_of, jsonb, text};
 use super::webhook::Webhook;
 use super::{Snapshot, access};

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use nodedb_bridge::cron::timing::Timing;
+use nodedb_bridge::cron::{Missed, Schedule};
 use serde_json::{Map, Value as Json, json};
 
 use super::{Header, Kind, Object, Stored};
-use crate::catalog::schedule::{Missed, Schedule};
-use crate::catalog::timing::Timing;
 
 pub(super) fn header(schedule: &Schedule) -> Header<'_> {
     Header {

@@ -156,10 +156,7 @@ pub(super) async fn give(
     super::replace(ddl, object).await
 }
 
-pub(super) fn of_role(
-    catalog: &Snapshot,
-    role: RoleId,
-) -> impl Iterator<Item = (Kind, RelationName)> {
+pub fn of_role(catalog: &Snapshot, role: RoleId) -> impl Iterator<Item = (Kind, RelationName)> {
     let all = KINDS
         .into_iter()
         .flat_map(|kind| catalog.objects_of(kind))

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use nodedb_bridge::cron::timing::Timing;
+use nodedb_bridge::cron::{Missed, Schedule};
 use nodedb_sql::statement::schedule::{CreateSchedule, Recurrence, ScheduleStatement};
 use nodedb_sql::stored::stored_statement;
 use nodedb_types::access::Access;
@@ -12,8 +14,6 @@ use sqlparser::ast::Ident;
 
 use super::owned;
 use crate::catalog::object::{Kind, Object};
-use crate::catalog::schedule::{Missed, Schedule};
-use crate::catalog::timing::Timing;
 use crate::ddl::change::{DdlContext, Outcome, exists};
 use crate::ddl::namespace;
 use crate::ddl::stop::Stop;

@@ -113,7 +113,7 @@ fn collection_of(
 
 /// Makes a materialized view's query readable as a plain view. Returns a private copy of the catalog that contains this
 /// plain view, and the plain view's name.
-pub(crate) fn with_query(catalog: &Snapshot, of: &Collection) -> Result<(Snapshot, Sql)> {
+pub fn with_query(catalog: &Snapshot, of: &Collection) -> Result<(Snapshot, Sql)> {
     let query = View {
         name: of.name.beside(QUERY),
         access: Access::of(of.access.owner),

@@ -12,7 +12,7 @@
 
 mod calling;
 mod definition;
-mod event;
+pub(super) mod embed;
 mod internal;
 pub(super) mod isolated;
 mod restricted;
@@ -24,7 +24,7 @@ use nodedb_bridge::account::Charge;
 use nodedb_expr::routine::{Internal, Language, Routine};
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
 
-use super::Session;
+use super::{Session, services};
 use crate::node::activity::Protocol;
 use crate::node::cancel::Deadline;
 use crate::transaction::Command;
@@ -40,7 +40,7 @@ pub(super) type Definer = Option<(RoleId, Arc<str>)>;
 impl Session {
     /// Runs one call of a routine in the session's transaction. `calling_command` is the calling statement's command, which
     /// determines the snapshot that the statement reads.
-    pub(super) async fn invoke(
+    pub async fn invoke(
         &mut self,
         call: Invocation,
         deadline: &Deadline,
@@ -58,7 +58,7 @@ impl Session {
         // A Redis client has named no table, so it must not run the triggers and policies of one (S3).
         if self.login.is_of_node || matches!(self.activity().origin.protocol, Protocol::Resp) {
             let message = format!(
-                "the server's own work cannot call function {}",
+                "function {} cannot be called by an internal operation or a Redis command",
                 routine.signature()
             );
             return Err(Failure::new(SqlState::InsufficientPrivilege, message));
@@ -73,13 +73,9 @@ impl Session {
         if let Language::Internal(Internal::Event(function)) = routine.language {
             let scope = Scope::enter(session, &routine)?;
             let session = &mut *scope.session;
-            return Box::pin(session.run_event_function(
-                function,
-                &call,
-                calling_command,
-                deadline,
-            ))
-            .await;
+            let services = services::registered()?;
+            let called = services.call(session, function, &call, calling_command, deadline);
+            return called.await;
         }
         let _nested =
             session.enter_routine(deadline, calling_command.filter(|_| !routine.is_volatile()))?;

@@ -45,7 +45,7 @@ impl Drop for Restricted<'_> {
 
 impl Session {
     /// Fails with 0A000 if the running routine is restricted to reading. `what` names the refused statement or function.
-    pub(in crate::session) fn check_unrestricted(&self, what: &str) -> Result<()> {
+    pub fn check_unrestricted(&self, what: &str) -> Result<()> {
         if !self.inner.is_restricted.get() {
             return Ok(());
         }

@@ -10,12 +10,11 @@ use std::sync::Arc;
 
 use futures::future::{Either, select};
 use nodedb_bridge::request::Statement;
-use nodedb_types::DatabaseId;
-use nodedb_types::{CollectionId, Failure, Result, SessionId, SqlState, TxnId};
+use nodedb_bridge::runtime::Runtime;
+use nodedb_types::{CollectionId, DatabaseId, Failure, Result, SessionId, SqlState, TxnId};
 
 use crate::node::Node;
 use crate::node::locks::table::NO_TRANSACTION;
-use crate::runtime::Runtime;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::{Command, StatementContext};
 

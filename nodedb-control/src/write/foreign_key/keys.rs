@@ -52,7 +52,7 @@ impl Keys {
         self
     }
 
-    pub(super) fn into_values(self) -> Vec<Vec<Value>> {
+    pub fn into_values(self) -> Vec<Vec<Value>> {
         self.0.into_values().collect()
     }
 }

@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use nodedb_control::session::live::{Event, Update};
+use nodedb_services::live::{Event, Update};
 use nodedb_types::{Failure, Result};
 
 use crate::buffers::{Buffers, Counted};

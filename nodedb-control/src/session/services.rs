@@ -1,0 +1,167 @@
+//! The boundary between sessions and `nodedb-services`, which lies above this crate.
+//!
+//! A session passes the statements and functions of the services to the registered [`Services`]. The methods here are
+//! those that only the services call.
+
+use std::sync::{Arc, OnceLock};
+
+use futures::future::LocalBoxFuture;
+use nodedb_bridge::plan::RowWrite;
+use nodedb_bridge::trace::{Span, SpanContext};
+use nodedb_expr::catalog::{ResultColumn, SessionInfo};
+use nodedb_expr::routine::EventFunction;
+use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_sql::statement::transaction::Modes;
+use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
+
+use super::Session;
+use super::execution::Execution;
+use crate::catalog::policy_changes::Epoch;
+use crate::catalog::system::SCHEDULE_RUNS;
+use crate::node::cancel::Deadline;
+use crate::node::plans::Prepared;
+use crate::transaction::routine_calls::{Invocation, Returned};
+use crate::transaction::{Command, StatementContext};
+
+/// The statements and functions of change streams, topics, consumers, schedules and sync.
+pub trait Services: Sync {
+    /// Returns the parameter types of a statement. `hints` are the types that the client has declared.
+    fn parameters(
+        &self,
+        statement: &Statement,
+        hints: &[Option<DataType>],
+    ) -> Result<Vec<DataType>>;
+
+    /// Returns the result columns of a statement, or `None` if it returns no rows.
+    fn columns(&self, statement: &Statement) -> Result<Option<Arc<[ResultColumn]>>>;
+
+    /// Runs a statement. The session has checked that its role and transaction mode allow this kind of statement.
+    fn run<'a>(
+        &self,
+        session: &'a mut Session,
+        prepared: &'a Prepared,
+        parameters: &'a Arc<[Value]>,
+        deadline: Deadline,
+    ) -> LocalBoxFuture<'a, Result<Execution>>;
+
+    /// Runs a built-in function. `reading` is the calling statement's command, which determines the snapshot that it reads.
+    fn call<'a>(
+        &self,
+        session: &'a mut Session,
+        function: EventFunction,
+        call: &'a Invocation,
+        reading: Option<Command>,
+        deadline: &'a Deadline,
+    ) -> LocalBoxFuture<'a, Result<Returned>>;
+}
+
+/// The services have no state of their own, so all nodes of a process share them.
+static REGISTERED: OnceLock<&'static dyn Services> = OnceLock::new();
+
+/// Installs the services for all sessions of this process. Only the first call has an effect.
+pub fn register(services: &'static dyn Services) {
+    REGISTERED.get_or_init(|| services);
+}
+
+pub(super) fn registered() -> Result<&'static dyn Services> {
+    let services = REGISTERED.get().copied();
+    services.ok_or_else(|| Failure::internal("the services were not registered"))
+}
+
+impl Session {
+    /// The role, database, search path and formats with which the session's statements are bound.
+    pub fn info(&self) -> &Arc<SessionInfo> {
+        &self.info
+    }
+
+    /// The role that has logged in. `SET ROLE` does not change it.
+    pub fn login_role(&self) -> RoleId {
+        self.login.id
+    }
+
+    /// The state of the node's row policies just before the last prepared statement was checked against the catalog.
+    pub fn policy_epoch(&self) -> Epoch {
+        self.preparing.policies.get()
+    }
+
+    /// The number of async triggers that have led to this session's writes. It is 0 for a client.
+    pub fn event_depth(&self) -> u8 {
+        self.login.event_depth
+    }
+
+    /// Sets the number of async triggers that have led to this session's writes. The events of its commits carry it.
+    pub fn set_event_depth(&mut self, depth: u8) {
+        self.login.event_depth = depth;
+    }
+
+    /// The span that the session's work is recorded under, if it is traced.
+    pub fn current_span(&self) -> Option<SpanContext> {
+        self.inner.tracing.current().map(|span| span.context)
+    }
+
+    /// Records the session's further work under this span.
+    pub fn set_current_span(&self, span: &Span) {
+        self.inner.tracing.set_current(Some(span));
+    }
+
+    /// Creates a statement context that can write in the open transaction. It always begins a new command, even inside a
+    /// non-volatile function.
+    pub fn writing_context(&self, deadline: &Deadline) -> Result<StatementContext> {
+        let mut context = self.statement_context([].into(), deadline);
+        context.command = Some(context.require_command()?.again().at_newest());
+        Ok(context)
+    }
+
+    /// Runs the statement of a schedule in the open transaction, which has inserted the run's row `claim`. Returns the
+    /// command tag. A transaction is open afterwards, even if the statement has ended the first one.
+    pub async fn run_scheduled(&mut self, parsed: &Arc<Parsed>, claim: RowWrite) -> Result<String> {
+        let (prepared, none) = (self.prepare(parsed, &[]).await?, Arc::default());
+        if !prepared.parameters.is_empty() {
+            return Err(Failure::new(
+                SqlState::UndefinedParameter,
+                "there is no parameter $1",
+            ));
+        }
+        if ["CALL", "DO"].contains(&parsed.syntax.tag) {
+            // As an inner statement, it may end the transaction.
+            let _running = self.activity().run(&parsed.text, &none);
+            let _nested = self.enter_routine(&self.deadline(), None)?;
+            self.inner.claim.replace(Some(claim));
+            self.inner.pass_commit(true);
+            return drain(self.run_inner(&prepared, &none).await?).await;
+        }
+        let runs_alone = matches!(
+            parsed.statement,
+            Statement::Maintenance(_) | Statement::Stream(_)
+        );
+        if runs_alone {
+            self.commit_block().await?;
+        }
+        let tag = drain(self.run(&prepared, &none).await?).await?;
+        if runs_alone {
+            self.begin_block(Modes::default())?;
+        }
+        Ok(tag)
+    }
+
+    /// Called after a procedure has ended its transaction. If a rollback has undone the row that records the schedule's
+    /// run, inserts the row again in the next transaction.
+    pub(super) async fn renew_claim(&self, is_committed: bool) -> Result<()> {
+        let Some(claim) = self.inner.claim.take().filter(|_| !is_committed) else {
+            return Ok(());
+        };
+        self.inner.claim.replace(Some(claim.clone()));
+        self.write_system(SCHEDULE_RUNS, vec![claim])
+            .await
+            .map(drop)
+    }
+}
+
+/// Discards the rows of a statement, and returns its tag.
+async fn drain(mut execution: Execution) -> Result<String> {
+    let mut rows = 0;
+    while let Some(batch) = execution.next().await? {
+        rows += batch.num_rows() as u64;
+    }
+    Ok(execution.tag.text(rows))
+}

@@ -1,0 +1,151 @@
+//! What a consumer does after a batch of events has failed: it halves the batch, pauses, or makes dead letters.
+//!
+//! [`Retries`] only counts and decides. It has no clock and no I/O.
+
+use std::time::Duration;
+
+use nodedb_types::limits::{CONSUMER_BACKOFF_MS_MAX, CONSUMER_BACKOFF_MS_MIN};
+
+/// The policy for a batch of events that keeps failing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum OnFailure {
+    /// The batch is retried until it succeeds.
+    Retry,
+    /// The batch is halved until the failing event is isolated. That event becomes a dead letter.
+    IsolateEvent,
+    /// All events of the batch become dead letters.
+    RejectBatch,
+}
+
+/// What is known about one failed attempt to apply a batch.
+#[derive(Clone, Copy)]
+pub struct FailedBatch {
+    /// The number of events in the batch.
+    pub events: usize,
+    /// Whether a smaller batch could succeed.
+    pub is_helped_by_halving: bool,
+    /// Whether the cause is the server's state, such as a full disk. Such a failure never makes a dead letter.
+    pub is_transient: bool,
+    /// The number of failures of this kind after which the events become dead letters.
+    pub attempts_max: u32,
+}
+
+/// The step that follows a failed batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NextStep {
+    /// Try a smaller batch at once.
+    TrySmaller,
+    /// Try again after [`Retries::pause`].
+    Pause,
+    /// Make dead letters of the batch's events.
+    SetAside,
+}
+
+/// The failures of one consumer since its last success, and the size of its next batch.
+pub struct Retries {
+    policy: OnFailure,
+    events_max: usize,
+    failures: u32,
+    /// The failures that count towards making a dead letter.
+    attempts: u32,
+}
+
+impl Retries {
+    pub fn new(policy: OnFailure) -> Retries {
+        Retries {
+            policy,
+            events_max: usize::MAX,
+            failures: 0,
+            attempts: 0,
+        }
+    }
+
+    /// The maximum number of events in the next batch.
+    pub fn events_max(&self) -> usize {
+        self.events_max
+    }
+
+    /// The number of failed attempts at the current events, without transient failures.
+    pub fn attempts(&self) -> u32 {
+        self.attempts
+    }
+
+    /// Whether a failure was counted since the last success.
+    pub fn is_failing(&self) -> bool {
+        self.failures > 0
+    }
+
+    /// Lets the next batch be twice as large. Call it after a batch was applied.
+    pub fn grow(&mut self) {
+        self.events_max = self.events_max.saturating_mul(2);
+    }
+
+    /// Makes the next pause the shortest one.
+    pub fn forget_failures(&mut self) {
+        self.failures = 0;
+    }
+
+    /// Gives the next events their full number of attempts. Call it when the consumer's position has moved.
+    pub fn forget_attempts(&mut self) {
+        self.attempts = 0;
+    }
+
+    /// Counts a failure of any kind, which doubles the next pause.
+    pub fn count_failure(&mut self) {
+        self.failures = self.failures.saturating_add(1);
+    }
+
+    /// Decides what follows a failed batch.
+    pub fn after(&mut self, failed: FailedBatch) -> NextStep {
+        if self.policy != OnFailure::RejectBatch && failed.events > 1 && failed.is_helped_by_halving
+        {
+            self.events_max = failed.events / 2;
+            if self.policy == OnFailure::IsolateEvent {
+                return NextStep::TrySmaller;
+            }
+        }
+        if self.policy == OnFailure::Retry || failed.is_transient {
+            return NextStep::Pause;
+        }
+        self.attempts = self.attempts.saturating_add(1);
+        if self.attempts < failed.attempts_max {
+            NextStep::Pause
+        } else {
+            NextStep::SetAside
+        }
+    }
+
+    /// The pause before the next attempt (exponential backoff).
+    pub fn pause(&self) -> Duration {
+        let doubled_ms = CONSUMER_BACKOFF_MS_MIN << self.failures.saturating_sub(1).min(16);
+        Duration::from_millis(doubled_ms.min(CONSUMER_BACKOFF_MS_MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::NextStep::{Pause, SetAside, TrySmaller};
+    use super::*;
+
+    /// The steps after five failures, of a consumer that has four events and two attempts.
+    fn steps(policy: OnFailure, is_transient: bool) -> [NextStep; 5] {
+        let mut retries = Retries::new(policy);
+        std::array::from_fn(|_| {
+            retries.after(FailedBatch {
+                events: retries.events_max().min(4),
+                is_helped_by_halving: true,
+                is_transient,
+                attempts_max: 2,
+            })
+        })
+    }
+
+    #[test]
+    fn only_a_lasting_failure_makes_dead_letters() {
+        let isolated = steps(OnFailure::IsolateEvent, false);
+        assert_eq!(isolated[..4], [TrySmaller, TrySmaller, Pause, SetAside]);
+        assert_eq!(steps(OnFailure::RejectBatch, false)[..2], [Pause, SetAside]);
+        assert_eq!(steps(OnFailure::RejectBatch, true), [Pause; 5]);
+        assert_eq!(steps(OnFailure::Retry, false), [Pause; 5]);
+    }
+}

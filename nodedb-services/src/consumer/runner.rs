@@ -1,0 +1,411 @@
+//! The task of one consumer.
+//!
+//! 1. It reads its row, and opens its source at that position.
+//! 2. It applies a batch in one transaction, whose last write moves the position. That write changes nothing if the
+//!    consumer was paused, moved or dropped, or if another task was faster. Then the batch is rolled back.
+//! 3. After a failure it pauses, twice as long each time. Events that keep failing become dead letters ([`Retries`]).
+//! 4. Without events it waits. It writes its position only when much was logged since, so an idle server writes nothing.
+
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use futures::future::{Either, select};
+use nodedb_bridge::runtime;
+use nodedb_control::background::JobContext;
+use nodedb_control::catalog::consumer::{self, Definition, Position};
+use nodedb_control::catalog::system::{CONSUMERS, DEAD_LETTERS};
+use nodedb_control::node::Worker;
+use nodedb_control::node::consumers::{State, Status};
+use nodedb_control::persist::consumer::{self as stored, Edit, Row};
+use nodedb_control::persist::store;
+use nodedb_control::session::Session;
+use nodedb_control::session::transient::is_transient;
+use nodedb_event::retry::{FailedBatch, NextStep, Retries};
+use nodedb_types::limits::{CONSUMER_SAVE_BYTES, DEAD_LETTER_SHOWN_BYTES_MAX, DEAD_LETTERS_MAX};
+use nodedb_types::{CommitTs, Failure, Result, SqlState, Value, json};
+use tokio::sync::watch;
+
+use super::{Applied, Batch, Event, Handler, Source, session_of, trace};
+
+struct Runner<H: Handler> {
+    worker: Rc<Worker>,
+    consumer: Definition,
+    /// The version of the catalog that `consumer` is from.
+    catalog_version: u64,
+    handler: H,
+    status: Arc<Status>,
+    wakes: watch::Receiver<u64>,
+    /// As it was read or written last. `None`: it must be read.
+    row: Option<Row>,
+    /// The position from which `source` and `batch` continue.
+    saved: Position,
+    /// The bytes that were logged when this task wrote the position last.
+    saved_at_bytes: Option<u64>,
+    source: Option<H::Source>,
+    /// Read and not applied.
+    batch: Batch<Event<H>>,
+    retries: Retries,
+}
+
+/// Runs a consumer until it is dropped or the job stops.
+pub(crate) async fn run<H: Handler>(context: JobContext, consumer: Definition, handler: H) {
+    let worker = context.worker.clone();
+    let status = worker.node.sessions.consumers.of(consumer.id);
+    let mut runner = Runner {
+        wakes: status.wakes(),
+        worker,
+        consumer,
+        catalog_version: 0,
+        handler,
+        status,
+        row: None,
+        saved: Position::default(),
+        saved_at_bytes: None,
+        source: None,
+        batch: Batch::default(),
+        retries: Retries::new(H::ON_FAILURE),
+    };
+    let mut changes = *runner.wakes.borrow();
+    while !context.must_stop() && runner.is_defined() {
+        if std::mem::replace(&mut changes, *runner.wakes.borrow_and_update()) != changes {
+            runner.row = None;
+            runner.retries.forget_failures();
+        }
+        if let Err(failure) = runner.step().await {
+            // A consumer that was dropped meanwhile has not failed.
+            if runner.is_defined() {
+                runner.report(State::Retrying, failure);
+                runner.back_off(changes).await;
+            }
+        }
+    }
+}
+
+impl<H: Handler> Runner<H> {
+    /// Follows changes of the name and the owner. False if the consumer was dropped.
+    fn is_defined(&mut self) -> bool {
+        let catalog = &self.worker.catalog;
+        if catalog.version() != self.catalog_version {
+            let catalog = catalog.load();
+            let Some(now) = consumer::find(&catalog, self.consumer.id) else {
+                return false;
+            };
+            // A schema change may have moved it.
+            (self.consumer, self.catalog_version, self.row) = (now, catalog.version(), None);
+            // Its events were read with rights that may have changed.
+            if self.consumer.kind == consumer::Kind::Webhook {
+                self.close();
+            }
+        }
+        true
+    }
+
+    async fn step(&mut self) -> Result<()> {
+        if self.row.is_none() {
+            self.row = stored::load(&self.worker, self.consumer.id).await?;
+            let Some(row) = self.row.clone().filter(|row| !row.is_paused) else {
+                self.close();
+                return self.sleep().await;
+            };
+            if row.position != self.saved {
+                self.close();
+                self.saved = row.position;
+                self.retries.forget_attempts();
+            }
+        }
+        if self.batch.events.is_empty() {
+            let source = self
+                .source
+                .get_or_insert_with(|| self.handler.source(self.saved.clone()));
+            match source.read(&self.worker, &self.consumer).await {
+                Ok(batch) => self.batch = batch,
+                Err(failure) => return self.failed_to_read(failure).await,
+            }
+        }
+        match self.batch.positions.first() {
+            Some(first) => {
+                let state = if self.retries.is_failing() {
+                    State::Retrying
+                } else {
+                    State::Running
+                };
+                let begin = Position::at(first.commit_ts);
+                self.status
+                    .update(|now| (now.state, now.position) = (state, begin));
+                self.apply().await
+            }
+            None => self.idle().await,
+        }
+    }
+
+    /// Releases the events that were read.
+    fn close(&mut self) {
+        (self.source, self.batch) = (None, Batch::default());
+    }
+
+    /// Waits for a statement or a change of the catalog, and then reads the row again.
+    async fn sleep(&mut self) -> Result<()> {
+        self.row = None;
+        // It fails only without a sender, and `self.status` has the sender.
+        let _ = self.wakes.clone().changed().await;
+        Ok(())
+    }
+
+    async fn failed_to_read(&mut self, failure: Failure) -> Result<()> {
+        self.close();
+        if failure.code() != SqlState::ObjectNotInPrerequisiteState || is_transient(&failure) {
+            return Err(failure);
+        }
+        // The failure of a topic names its range already.
+        let from = self.saved.commit_ts;
+        let message = match failure.detail() {
+            Some(detail) => {
+                format!("events from position {from} on are no longer retained. {detail}")
+            }
+            None => failure.message().to_owned(),
+        };
+        self.report(State::Stopped, Failure::new(failure.code(), message));
+        self.sleep().await
+    }
+
+    async fn idle(&mut self) -> Result<()> {
+        let (end, logged) = (
+            self.batch.end.clone(),
+            self.worker.node.sessions.consumers.logged_bytes(),
+        );
+        // Its first position releases the log of earlier starts.
+        if self
+            .saved_at_bytes
+            .is_none_or(|then| logged - then >= CONSUMER_SAVE_BYTES)
+        {
+            let mut session = self.begin()?;
+            if !self.commit(&mut session, end.clone(), Vec::new()).await? {
+                return Ok(());
+            }
+        }
+        self.retries.forget_failures();
+        self.status.update(|now| {
+            (now.state, now.position) = (State::Waiting, end);
+            now.catalog_version = self.catalog_version;
+        });
+        let (Some(source), mut wakes) = (&mut self.source, self.wakes.clone()) else {
+            return Ok(());
+        };
+        match select(pin!(source.wait(&self.worker)), pin!(wakes.changed())).await {
+            Either::Left((waited, _)) => waited,
+            Either::Right(_) => Ok(()),
+        }
+    }
+
+    fn begin(&self) -> Result<Session> {
+        let mut session = session_of(&self.worker, &self.consumer)?;
+        session.begin_block(self.handler.modes())?;
+        Ok(session)
+    }
+
+    /// Applies the first events of the batch, or sets them aside.
+    async fn apply(&mut self) -> Result<()> {
+        let count = self.retries.events_max().min(self.batch.events.len());
+        let mut session = self.begin()?;
+        let failure = match self.try_events(&mut session, count).await {
+            Ok(()) => {
+                self.retries.grow();
+                return Ok(());
+            }
+            Err(failure) => failure,
+        };
+        session.roll_back_block().await;
+        drop(session);
+        match self.retries.after(FailedBatch {
+            events: count,
+            is_helped_by_halving: self.handler.is_helped_by_halving(&failure),
+            is_transient: is_transient(&failure),
+            attempts_max: self.handler.attempts_max(&failure),
+        }) {
+            NextStep::TrySmaller => return Ok(()),
+            NextStep::Pause => return Err(failure),
+            NextStep::SetAside => {}
+        }
+        self.report(State::Running, failure.clone());
+        self.set_aside(count, &failure).await.map_err(|cause| {
+            let message = format!(
+                "{}; could not keep a dead letter: {}",
+                failure.message(),
+                cause.message()
+            );
+            Failure::new(cause.code(), message)
+        })
+    }
+
+    async fn try_events(&mut self, session: &mut Session, count: usize) -> Result<()> {
+        let mut spans = trace::begin(session, &self.consumer, &self.batch.positions[..count]);
+        let applied = self
+            .handler
+            .apply(session, &self.batch.events[..count])
+            .await;
+        if let Ok(Applied::Events(count)) = applied {
+            trace::keep_applied(&mut spans, count);
+        }
+        let committed = match applied {
+            Ok(applied) => self.commit_applied(session, applied).await,
+            Err(failure) => Err(failure),
+        };
+        committed.inspect_err(|failure| spans.iter_mut().for_each(|(_, span)| span.fail(failure)))
+    }
+
+    async fn commit_applied(&mut self, session: &mut Session, applied: Applied) -> Result<()> {
+        match applied {
+            Applied::Events(count) => self.finish(session, count, Vec::new()).await,
+            Applied::Until { position, events } => {
+                if self.commit(session, position.clone(), Vec::new()).await? {
+                    self.close();
+                    self.succeeded(events, position);
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Makes dead letters of the first events.
+    async fn set_aside(&mut self, count: usize, failure: &Failure) -> Result<()> {
+        let row = stored::load(&self.worker, self.consumer.id).await?;
+        let row = row.unwrap_or_default();
+        let is_full = row.letters as usize + count > DEAD_LETTERS_MAX as usize;
+        let kept = if is_full && !H::NEEDS_DEAD_LETTERS {
+            0
+        } else {
+            count
+        };
+        let (last, now_us) = (row.last_letter, self.worker.node.clock.time().unix_us());
+        let mut letters = Vec::new();
+        for (event, number) in self.batch.events[..kept].iter().zip(1..) {
+            let letter = self.handler.dead_letter(event)?;
+            let is_shown = letter.shown.len() <= DEAD_LETTER_SHOWN_BYTES_MAX;
+            // Like an event that is too large, one that is nested too deeply is not shown.
+            let shown = is_shown
+                .then(|| json::canonical(&letter.shown))
+                .filter(
+                    |shown| !matches!(shown, Err(f) if f.code() == SqlState::StatementTooComplex),
+                )
+                .transpose()?;
+            letters.push(vec![
+                stored::letter_key(self.consumer.id, last.wrapping_add(number)),
+                Value::Int8(letter.commit_ts.0 as i64),
+                Value::TimestampTz(now_us),
+                Value::Int8(i64::from(self.retries.attempts())),
+                failure.sqlstate().into(),
+                short_message(failure).into(),
+                shown.map_or(Value::Null, Value::Jsonb),
+                Value::Text(letter.payload),
+            ]);
+        }
+        let mut session = self.begin()?;
+        self.finish(&mut session, count, letters).await
+    }
+
+    /// Commits with the position after the first `count` events.
+    async fn finish(
+        &mut self,
+        session: &mut Session,
+        count: usize,
+        letters: Vec<Vec<Value>>,
+    ) -> Result<()> {
+        let last = &self.batch.positions[count - 1];
+        let to = match self.batch.positions.get(count) {
+            None => self.batch.end.clone(),
+            Some(_) => last.clone(),
+        };
+        if self.commit(session, to.clone(), letters).await? {
+            self.batch.events.drain(..count);
+            self.batch.positions.drain(..count);
+            self.succeeded(count, to);
+        }
+        Ok(())
+    }
+
+    /// Moves the position and commits. Returns false, after a rollback, if the row does not allow that.
+    async fn commit(
+        &mut self,
+        session: &mut Session,
+        to: Position,
+        letters: Vec<Vec<Value>>,
+    ) -> Result<bool> {
+        let count = letters.len() as u32;
+        let advance = Edit::Advance {
+            from: self.saved.clone(),
+            to: to.clone(),
+            letters: count,
+        };
+        if session
+            .write_system(CONSUMERS, vec![advance.of(self.consumer.id)?])
+            .await?
+            == 0
+        {
+            session.roll_back_block().await;
+            self.row = None;
+            let now = stored::load(&self.worker, self.consumer.id).await?;
+            if now.is_some_and(|row| !row.is_paused && row.position == self.saved) {
+                // For example, its function has dropped it. That would happen again at once.
+                let message = "the consumer was changed while it applied events";
+                return Err(Failure::new(SqlState::ObjectInUse, message));
+            }
+            return Ok(false);
+        }
+        for letter in letters {
+            let row = store::row_write(DEAD_LETTERS, &letter)?;
+            session.write_system(DEAD_LETTERS, vec![row]).await?;
+        }
+        session.commit_block().await?;
+        let saved: CommitTs = to.commit_ts;
+        self.saved = to;
+        self.saved_at_bytes = Some(self.worker.node.sessions.consumers.logged_bytes());
+        self.status.update(|now| now.saved = saved);
+        if count > 0 {
+            stored::load(&self.worker, self.consumer.id).await.ok();
+        }
+        Ok(true)
+    }
+
+    fn succeeded(&mut self, events: usize, position: Position) {
+        self.retries.forget_failures();
+        self.retries.forget_attempts();
+        self.status.update(|now| {
+            now.events += events as u64;
+            (now.position, now.catalog_version) = (position, self.catalog_version);
+        });
+    }
+
+    /// Only the first of a series of failures is logged, and without its message, which can quote rows.
+    fn report(&mut self, state: State, failure: Failure) {
+        if !self.retries.is_failing() {
+            let (consumer, code) = (&self.consumer.name, failure.sqlstate());
+            tracing::warn!(
+                consumer,
+                code,
+                "a consumer has failed; SHOW CONSUMERS has the error"
+            );
+        }
+        self.retries.count_failure();
+        let failure = Failure::new(failure.code(), short_message(&failure));
+        self.status.update(|now| {
+            (now.state, now.error) = (state, Some(failure));
+            now.failures += 1;
+        });
+    }
+
+    /// Pauses after a failure. `ALTER CONSUMER` ends the pause.
+    async fn back_off(&mut self, changes: u64) {
+        self.row = None;
+        let pause = self.retries.pause().max(self.handler.retry_after());
+        let (runtime, mut wakes) = (&*self.worker.runtime, self.wakes.clone());
+        let end_ns = runtime.now_ns() + pause.as_nanos() as u64;
+        runtime::until(runtime, Some(end_ns), wakes.wait_for(|now| *now != changes)).await;
+    }
+}
+
+/// Returns the failure's message, truncated to 1,024 bytes. A function can raise a message of any length.
+pub(crate) fn short_message(failure: &Failure) -> &str {
+    let message = failure.message();
+    &message[..message.floor_char_boundary(1024)]
+}

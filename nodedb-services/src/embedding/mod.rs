@@ -1,0 +1,374 @@
+//! Computes the vectors of a column with `EMBED`.
+//!
+//! A row is *pending* if it has a text and no vector. An update that changes the text makes the vector NULL, so the table
+//! itself records what is left to do. [`pending`] gives the keys of such rows, and each batch does this:
+//!
+//! 1. It reads the present texts of those that are still pending.
+//! 2. It calls the model, without holding a lock.
+//! 3. It writes each vector only if the row is still pending and has the same text. Otherwise a later event brings the key again.
+//!
+//! It reads and writes all rows of its table as the owner, whatever the policies say, and fires no synchronous trigger.
+
+pub(crate) mod models;
+mod pending;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow::array::ArrayRef;
+use nodedb_bridge::account::Charge;
+use nodedb_control::catalog::consumer::Position;
+use nodedb_control::catalog::{Snapshot, system};
+use nodedb_control::execute::nested::RunAs;
+use nodedb_control::node::model::{Embedder, is_refusal};
+use nodedb_control::session::Session;
+use nodedb_control::write;
+use nodedb_event::retry::OnFailure;
+use nodedb_planner::plan::Plan;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
+use nodedb_types::arrow_map::value_at;
+use nodedb_types::limits::EMBEDDING_REQUEST_BYTES;
+use nodedb_types::properties::Embedding;
+use nodedb_types::{
+    Collection, CollectionId, CommitTs, Failure, Result, Value, budget, json, text,
+};
+
+use crate::consumer::{Applied, DeadLetter, Handler, dropped};
+use pending::PendingRows;
+
+/// Once a batch holds a row lock, it waits only so long for another. So it yields long before a deadlock is detected,
+/// whose victim could be a client.
+const FURTHER_LOCK_WAIT: &str = "10ms";
+/// Failures because of its own values after which a row becomes a dead letter.
+const ATTEMPTS: u32 = 2;
+
+/// Identifies a row that had a text but no embedding vector when it was found.
+pub struct Pending {
+    commit_ts: CommitTs,
+    /// The definition that `key` belongs to.
+    table: Arc<Collection>,
+    key: Vec<Value>,
+}
+
+/// An embedding as it is defined now.
+struct Target {
+    table: Arc<Collection>,
+    embedding: Embedding,
+}
+
+impl Target {
+    fn find(catalog: &Snapshot, id: CollectionId) -> Result<Target> {
+        let found = catalog.all_embeddings().find(|(_, own)| own.id == id);
+        let (table, embedding) = found.ok_or_else(|| dropped(id))?;
+        Ok(Target {
+            table: table.clone(),
+            embedding: *embedding,
+        })
+    }
+
+    fn column(&self, at: usize) -> Sql {
+        Sql::name(&self.table.columns[at].name)
+    }
+
+    /// The text, which is compared by its bytes.
+    fn text(&self) -> Sql {
+        sql!(
+            "({} COLLATE pg_catalog.\"C\")",
+            self.column(self.embedding.source)
+        )
+    }
+
+    fn is_pending(&self) -> Sql {
+        sql!(
+            "{} IS NULL AND {} <> ''",
+            self.column(self.embedding.column),
+            self.text()
+        )
+    }
+
+    /// Whether a row is pending and has the key that the first parameters give.
+    fn is_pending_key(&self) -> Sql {
+        let term = |(number, at): (usize, &usize)| {
+            sql!("{} = {}", self.column(*at), Sql::parameter(number))
+        };
+        Sql::join(
+            " AND ",
+            (1..)
+                .zip(&self.table.key)
+                .map(term)
+                .chain([self.is_pending()]),
+        )
+    }
+
+    /// Whether the row has a key of this definition. A change of the key rewrites the table, which is then scanned again.
+    fn has_key_of(&self, row: &Pending) -> bool {
+        let columns = |table: &Collection| {
+            Vec::from_iter(
+                table
+                    .key
+                    .iter()
+                    .map(|at| (*at, table.columns[*at].data_type.plain_name())),
+            )
+        };
+        Arc::ptr_eq(&self.table, &row.table) || columns(&self.table) == columns(&row.table)
+    }
+
+    /// The rows of a query whose columns are those of the table at these positions.
+    async fn query(
+        &self,
+        session: &Session,
+        columns: &[usize],
+        rest: Sql,
+        parameters: Vec<Value>,
+    ) -> Result<Vec<Vec<Value>>> {
+        let list = Sql::list(columns.iter().map(|at| self.column(*at)));
+        let query = sql!(
+            "SELECT {} FROM {} WHERE {}",
+            list,
+            Sql::relation(&self.table.name),
+            rest
+        );
+        let context = session.statement_context([].into(), &session.deadline());
+        let mut rows = Vec::new();
+        for batch in RunAs::owner_of(&self.table)
+            .query(&context, &query, parameters)
+            .await?
+        {
+            for row in 0..batch.num_rows() {
+                let value = |(array, at): (&ArrayRef, &usize)| {
+                    value_at(array, row, &self.table.columns[*at].data_type)
+                };
+                rows.push(
+                    batch
+                        .columns()
+                        .iter()
+                        .zip(columns)
+                        .map(value)
+                        .collect::<Result<_>>()?,
+                );
+            }
+            session.pace(&session.deadline()).await?;
+        }
+        Ok(rows)
+    }
+
+    /// The text of a row, if it is pending.
+    async fn read(&self, session: &Session, row: &Pending) -> Result<Option<String>> {
+        if !self.has_key_of(row) {
+            return Ok(None);
+        }
+        let found = self
+            .query(
+                session,
+                &[self.embedding.source],
+                self.is_pending_key(),
+                row.key.clone(),
+            )
+            .await?;
+        Ok(match found.concat().pop() {
+            Some(Value::Text(text)) => Some(text),
+            _ => None,
+        })
+    }
+
+    /// Writes the vector of each row that is still pending with that text.
+    async fn write(
+        &self,
+        session: &mut Session,
+        rows: impl Iterator<Item = (&Pending, &str, &[f32])>,
+    ) -> Result<()> {
+        let (without_triggers, width) = (
+            Collection {
+                triggers: Vec::new(),
+                ..Collection::clone(&self.table)
+            },
+            self.table.key.len(),
+        );
+        let catalog = Arc::new(
+            Arc::unwrap_or_clone(session.catalog()).with_collection(Arc::new(without_triggers)),
+        );
+        let update = sql!(
+            "UPDATE {} SET {} = {} WHERE {} AND {} = {}",
+            Sql::relation(&self.table.name),
+            self.column(self.embedding.column),
+            Sql::parameter(width + 1),
+            self.is_pending_key(),
+            self.text(),
+            Sql::parameter(width + 2),
+        );
+        let (update, run_as) = (update.tree()?, RunAs::owner_of(&self.table));
+        for (at, (row, text, vector)) in rows.filter(|(row, ..)| self.has_key_of(row)).enumerate() {
+            if at == 1 {
+                session.set("lock_timeout", Some(FURTHER_LOCK_WAIT), false)?;
+            }
+            session.pace(&session.deadline()).await?;
+            let parameters =
+                [&row.key[..], &[Value::Vector(vector.to_vec()), text.into()]].concat();
+            let mut context = session.statement_context([].into(), &session.deadline());
+            let plan = |context: &mut _| match run_as.plan_over(
+                catalog.clone(),
+                context,
+                &update,
+                parameters.clone(),
+            )? {
+                Plan::Write(plan) => Ok(*plan),
+                _ => Err(Failure::internal("a write became a read")),
+            };
+            let (outer, first) = (context.clone(), plan(&mut context)?);
+            Box::pin(write::write(&context, first, async || {
+                plan(&mut outer.clone())
+            }))
+            .await?;
+        }
+        Ok(())
+    }
+}
+
+/// The consumer handler that computes the vectors of one `EMBED` column.
+pub struct Filler {
+    id: CollectionId,
+    embedder: Embedder,
+    /// The vectors of a batch that is not written yet, by their texts. If that is repeated in parts, the model is not asked again.
+    vectors: BTreeMap<String, Vec<f32>>,
+    /// The last failure was the model's, and had nothing to do with the texts.
+    is_model_down: bool,
+}
+
+impl Filler {
+    pub fn new(id: CollectionId) -> Filler {
+        Filler {
+            id,
+            embedder: Embedder::default(),
+            vectors: BTreeMap::new(),
+            is_model_down: false,
+        }
+    }
+
+    /// Makes `vectors` hold those of these texts.
+    async fn compute(&mut self, session: &Session, target: &Target, texts: &[&str]) -> Result<()> {
+        let mut missing = Vec::from_iter(
+            texts
+                .iter()
+                .copied()
+                .filter(|text| !self.vectors.contains_key(*text)),
+        );
+        missing.sort_unstable();
+        missing.dedup();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let model = session.catalog().model_of(&target.embedding)?.clone();
+        model.check_usage(&session.who())?;
+        let vectors = self
+            .embedder
+            .embed(&session.worker, session.claimant(), &model, &missing)
+            .await?;
+        self.vectors.retain(|text, _| texts.contains(&&**text));
+        self.vectors
+            .extend(missing.into_iter().map(str::to_owned).zip(vectors));
+        Ok(())
+    }
+}
+
+impl Handler for Filler {
+    type Source = PendingRows;
+
+    const ON_FAILURE: OnFailure = OnFailure::IsolateEvent;
+    // The NULL in the row says the same.
+    const NEEDS_DEAD_LETTERS: bool = false;
+
+    fn source(&self, from: Position) -> PendingRows {
+        PendingRows::new(from)
+    }
+
+    async fn apply(&mut self, session: &mut Session, events: &[Pending]) -> Result<Applied> {
+        self.is_model_down = false;
+        let target = Target::find(&session.catalog(), self.id)?;
+        let texts_max = session
+            .catalog()
+            .model_of(&target.embedding)?
+            .options
+            .texts_max();
+        let (mut rows, mut memory, mut count) = (Vec::new(), Charge::new(session.account()), 0);
+        while count < events.len().min(texts_max) && memory.bytes() < EMBEDDING_REQUEST_BYTES {
+            if let Some(text) = target.read(session, &events[count]).await? {
+                memory.add(text.len())?;
+                rows.push((&events[count], text));
+            }
+            count += 1;
+        }
+        let texts = Vec::from_iter(rows.iter().map(|(_, text)| &**text));
+        let computed = self.compute(session, &target, &texts).await;
+        self.is_model_down = computed.as_ref().is_err_and(|failure| !is_refusal(failure));
+        computed?;
+        // The table may have changed during the call.
+        let target = Target::find(&session.catalog(), self.id)?;
+        let complete = rows
+            .iter()
+            .map(|(row, text)| (*row, &**text, &*self.vectors[text]));
+        target.write(session, complete).await?;
+        self.vectors.clear();
+        Ok(Applied::Events(count))
+    }
+
+    fn is_helped_by_halving(&self, _failure: &Failure) -> bool {
+        !self.is_model_down
+    }
+
+    /// A row is given up only if the model refuses its text, or if a constraint refuses its vector.
+    fn attempts_max(&self, failure: &Failure) -> u32 {
+        let is_of_row = is_refusal(failure) || ["22", "23"].contains(&&failure.sqlstate()[..2]);
+        if is_of_row && !self.is_model_down {
+            ATTEMPTS
+        } else {
+            u32::MAX
+        }
+    }
+
+    fn retry_after(&mut self) -> Duration {
+        std::mem::take(&mut self.embedder.retry_after)
+    }
+
+    /// The payload has the position and the text of each column of the key.
+    fn dead_letter(&self, row: &Pending) -> Result<DeadLetter> {
+        let key = || row.table.key.iter().copied().zip(&row.key);
+        let as_text = |(at, value)| {
+            let mut out = String::new();
+            text::format(value, &mut out);
+            (at, out)
+        };
+        let shown = Value::Jsonb(json::object(
+            key().map(|(at, value)| (&*row.table.columns[at].name, value)),
+        ));
+        Ok(DeadLetter {
+            commit_ts: row.commit_ts,
+            shown: json::object([("key", &shown)]),
+            payload: serde_json::json!(Vec::from_iter(key().map(as_text))).to_string(),
+        })
+    }
+
+    async fn retry(&mut self, session: &mut Session, payload: &str) -> Result<()> {
+        let texts: Vec<(usize, String)> =
+            serde_json::from_str(payload).map_err(|_| system::corrupt("sys.dead_letters"))?;
+        let table = Target::find(&session.catalog(), self.id)?.table;
+        if !texts.iter().map(|(at, _)| at).eq(&table.key) {
+            return Ok(());
+        }
+        let value = |(at, text): &(usize, String)| {
+            budget::scope(|| text::parse(text, &table.columns[*at].data_type))
+        };
+        let key = texts.iter().map(value).collect::<Result<_>>()?;
+        self.apply(
+            session,
+            &[Pending {
+                commit_ts: CommitTs(0),
+                table,
+                key,
+            }],
+        )
+        .await
+        .map(drop)
+    }
+}

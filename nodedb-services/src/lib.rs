@@ -1,0 +1,38 @@
+//! The services of the event plane that need a session: consumers, streams, topics, live queries, retention and sync.
+//!
+//! They use only the public methods of [`Session`](nodedb_control::session::Session). Control reaches their statements
+//! through one trait, which the server installs with [`register`].
+//!
+//! Background jobs and consumers run on the event workers, which answer no client. A statement of a client, such as
+//! `PUBLISH` or a live query, runs in that client's session.
+//!
+//! | module | holds |
+//! |---|---|
+//! | [`stream`], [`topic`], [`group`] | reading change streams; publishing to topics; consumer groups |
+//! | [`live`] | `LIVE SELECT` |
+//! | `consumer` | the task that applies committed events exactly once, for the next four modules |
+//! | `trigger`, `webhook`, `embedding`, `view` | async triggers, webhooks, columns with `EMBED`, incremental views |
+//! | [`supervisor`] | starts the consumers; `SHOW CONSUMERS`, `ALTER CONSUMER` and `WAIT FOR CONSUMER` |
+//! | [`schedule`] | the port through which the event plane runs schedules |
+//! | [`retention`] | deletes old rows, old versions and expired rows |
+//! | [`sync`] | offline sync |
+//! | `listing`, `functions`, `statements` | the views, functions and statements that control passes on |
+
+mod consumer;
+mod embedding;
+mod functions;
+pub mod group;
+mod listing;
+pub mod live;
+pub mod retention;
+pub mod schedule;
+mod statements;
+pub mod stream;
+pub mod supervisor;
+pub mod sync;
+pub mod topic;
+mod trigger;
+mod view;
+mod webhook;
+
+pub use statements::register;

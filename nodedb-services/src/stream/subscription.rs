@@ -1,0 +1,93 @@
+//! A read of a change stream that continues with later commits.
+//!
+//! One table is followed directly ([`Follower`]). Several tables are read up to the present and merged, again whenever one
+//! of them has news. A snapshot is such a read too.
+
+use std::rc::Rc;
+
+use futures::future::{Either, select};
+use nodedb_control::session::Session;
+use nodedb_control::shutdown;
+use nodedb_types::{CommitTs, Result};
+
+use super::changes::{self, Change, Changes};
+use super::reader::{Follower, Found};
+
+enum State {
+    Reading(Changes),
+    /// All commits before this one are sent.
+    Waiting(CommitTs),
+    Following(Box<Follower>),
+}
+
+pub struct Subscription {
+    session: Rc<Session>,
+    name: String,
+    /// The tables as the role saw them at the beginning.
+    opened: Vec<Found>,
+    state: State,
+}
+
+impl Subscription {
+    pub async fn open(
+        session: Session,
+        name: &str,
+        since: Option<CommitTs>,
+    ) -> Result<Subscription> {
+        let session = Rc::new(session);
+        let opened = Found::all(&session, &session.worker.catalog.load(), name)?;
+        let state = match &opened[..] {
+            [only] if since.is_some() || !only.stream.options.has_snapshot => {
+                State::Following(Box::new(Follower::open(session.clone(), name, since)?))
+            }
+            _ => State::Reading(Changes::open(&session, name, since, None).await?),
+        };
+        Ok(Subscription {
+            session,
+            name: name.to_owned(),
+            opened,
+            state,
+        })
+    }
+
+    /// Waits for the next events. Returns an empty list when `timeout` completes or the catalog changes. Fails if the
+    /// stream is dropped, the session is terminated, or the role's access to the stream has changed.
+    pub async fn next(&mut self, timeout: impl Future<Output = ()>) -> Result<Vec<Change>> {
+        let (session, name) = (&self.session, &self.name);
+        let mut events = Vec::new();
+        match &mut self.state {
+            State::Following(follower) => return follower.next(timeout).await,
+            State::Reading(changes) => match changes.next().await {
+                Some(piece) => events = piece?,
+                None => {
+                    let since = CommitTs(changes.until.0 + 1);
+                    self.state = match changes.tables.len() {
+                        1 => State::Following(Box::new(Follower::open(
+                            session.clone(),
+                            name,
+                            Some(since),
+                        )?)),
+                        _ => State::Waiting(since),
+                    };
+                }
+            },
+            State::Waiting(since) => {
+                let since = *since;
+                let (timeout, terminated) = (
+                    std::pin::pin!(timeout),
+                    std::pin::pin!(session.cancel().terminated()),
+                );
+                let news = select(changes::news(session, name, since)?, timeout);
+                if let Either::Left(_) = select(terminated, news).await {
+                    return Err(shutdown::terminated());
+                }
+                self.state = State::Reading(Changes::open(session, name, Some(since), None).await?);
+            }
+        }
+        let catalog = session.worker.catalog.load();
+        self.opened
+            .iter()
+            .try_for_each(|found| found.again(session, &catalog).map(drop))?;
+        Ok(events)
+    }
+}

@@ -1,0 +1,365 @@
+//! `SHOW CONSUMERS`, `SHOW WEBHOOKS`, `SHOW MODELS`, `SHOW DEAD LETTERS`, `ALTER CONSUMER` and `WAIT FOR CONSUMER`.
+//!
+//! Every role may wait for a consumer. All else is for its owner.
+
+use std::sync::Arc;
+
+use nodedb_control::catalog::consumer::{self, Definition, Kind, LETTER_COLUMNS, Position};
+use nodedb_control::catalog::system::{self, CONSUMERS, DEAD_LETTERS};
+use nodedb_control::ddl::object::webhook::end_of;
+use nodedb_control::node::cancel::Deadline;
+use nodedb_control::node::consumers::{COLUMNS, ConsumerTable, State};
+use nodedb_control::persist::consumer::{self as stored, Edit};
+use nodedb_control::persist::store;
+use nodedb_control::session::execution::{Execution, Tag};
+use nodedb_control::session::{Session, utility};
+use nodedb_control::write::audit::By;
+use nodedb_expr::catalog::{ResultColumn, VirtualTable, similar};
+use nodedb_sql::name;
+use nodedb_sql::statement::consumer::{Action, ConsumerStatement, Target};
+use nodedb_sql::statement::transaction::Modes;
+use nodedb_types::limits::{ASYNC_TRIGGER_DEPTH_MAX, DEAD_LETTERS_SHOWN_MAX};
+use nodedb_types::{CommitTs, Failure, Result, SqlState, Value};
+
+use crate::consumer::runner::short_message;
+use crate::consumer::session_of;
+use crate::embedding::models;
+use crate::webhook;
+use crate::webhook::listing::list;
+
+/// The columns of a dead letter without its payload.
+const SHOWN: usize = LETTER_COLUMNS.len() - 1;
+const TAG: &str = "ALTER CONSUMER";
+
+fn letter_columns() -> Arc<[ResultColumn]> {
+    utility::columns(&LETTER_COLUMNS.map(|(name, data_type, _)| (name, data_type))[..SHOWN])
+}
+
+pub(crate) fn columns(statement: &ConsumerStatement) -> Option<Arc<[ResultColumn]>> {
+    match statement {
+        ConsumerStatement::Show => Some(utility::columns(&COLUMNS)),
+        ConsumerStatement::ShowWebhooks { with_secrets } => {
+            Some(crate::webhook::listing::columns(*with_secrets))
+        }
+        ConsumerStatement::ShowModels { with_secrets } => Some(models::columns(*with_secrets)),
+        ConsumerStatement::ShowDeadLetters(_) => Some(letter_columns()),
+        ConsumerStatement::Wait(_) | ConsumerStatement::Alter { .. } => None,
+    }
+}
+
+pub(crate) async fn run_consumer_statement(
+    session: &mut Session,
+    statement: &ConsumerStatement,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    session.check_leading("a statement about consumers")?;
+    let worker = session.worker.clone();
+    let (columns, batches) = match statement {
+        ConsumerStatement::Show => {
+            let table = ConsumerTable {
+                sessions: worker.node.sessions.clone(),
+                catalog: session.catalog(),
+                reader: session.who(),
+            };
+            (utility::columns(&COLUMNS), vec![table.rows()?])
+        }
+        ConsumerStatement::ShowWebhooks { with_secrets } => {
+            let (columns, rows) = (
+                crate::webhook::listing::columns(*with_secrets),
+                list(session, *with_secrets)?,
+            );
+            let batches = utility::rows(&columns, rows)?;
+            (columns, batches)
+        }
+        ConsumerStatement::ShowModels { with_secrets } => {
+            let columns = models::columns(*with_secrets);
+            let rows = models::models(&session.catalog(), &session.who(), *with_secrets)?;
+            let batches = utility::rows(&columns, rows)?;
+            (columns, batches)
+        }
+        ConsumerStatement::ShowDeadLetters(target) => {
+            let id = own_consumer(session, target)?.id;
+            let mut rows =
+                stored::letters(&worker, id, SHOWN, Some(DEAD_LETTERS_SHOWN_MAX)).await?;
+            for row in &mut rows {
+                row[0] = Value::Int8(i64::from(system::integer(&row[0])? as u32));
+            }
+            (letter_columns(), utility::rows(&letter_columns(), rows)?)
+        }
+        ConsumerStatement::Wait(target) => {
+            if session
+                .transaction()
+                .is_some_and(|transaction| transaction.has_row_locks())
+            {
+                let message =
+                    "WAIT FOR CONSUMER cannot run in a transaction that has written or locked rows";
+                return Err(Failure::new(SqlState::ActiveTransaction, message)
+                    .with_hint("Commit first: the consumer may need these rows."));
+            }
+            deadline
+                .guard(wait_for_consumers(session, target.as_ref()))
+                .await??;
+            return Ok(Execution::done(Tag::Plain("WAIT")));
+        }
+        ConsumerStatement::Alter {
+            target,
+            action,
+            letters,
+        } => {
+            session.check_alone(TAG)?;
+            let consumer = own_consumer(session, target)?;
+            let altered = alter_consumer(session, &consumer, *action, letters, deadline).await;
+            // Also after a failure, since some dead letters may be gone.
+            stored::load(&worker, consumer.id).await?;
+            worker.node.sessions.consumers.of(consumer.id).altered();
+            return Ok(Execution::done(Tag::Plain(TAG)).with_notices(altered?));
+        }
+    };
+    Ok(Execution::ready(columns, Tag::Plain("SHOW"), batches))
+}
+
+/// A consumer whose definition is committed. Fails with 42704 if there is none, and with 42P09 if there are several.
+fn consumer(session: &Session, target: &Target) -> Result<Definition> {
+    let mut all = consumer::all(&session.worker.catalog.load());
+    let name = match target {
+        Target::Id(id) => {
+            let found = all.into_iter().find(|known| known.id.0 == *id);
+            return found.ok_or_else(|| crate::consumer::dropped(nodedb_types::CollectionId(*id)));
+        }
+        Target::Name(name, kind) => {
+            all.retain(|known| kind.is_none_or(|kind| kind == known.kind.name()));
+            name.0
+                .iter()
+                .filter_map(|part| part.as_ident())
+                .map(name::fold)
+        }
+    };
+    let name = name.collect::<Result<Vec<_>>>()?.join(".");
+    let is_meant = |known: &&Definition| {
+        known.name == name || name.strip_prefix("public.") == Some(&known.name)
+    };
+    // Another role's choice of a name must not get in the way.
+    let (role, mut meant) = (
+        session.who().role,
+        Vec::from_iter(all.iter().filter(is_meant)),
+    );
+    if meant.iter().any(|known| known.owner == role) {
+        meant.retain(|known| known.owner == role);
+    }
+    match meant[..] {
+        [one] => Ok(one.clone()),
+        [] => {
+            let failure = Failure::new(
+                SqlState::UndefinedObject,
+                format!("consumer \"{name}\" does not exist"),
+            );
+            Err(
+                match similar(&name, all.iter().map(|known| known.name.as_str())) {
+                    Some(similar) => failure.with_hint(format!("did you mean \"{similar}\"?")),
+                    None => failure,
+                },
+            )
+        }
+        _ => Err(Failure::new(
+            SqlState::AmbiguousAlias,
+            format!("consumer name \"{name}\" is ambiguous"),
+        )
+        .with_hint(
+            "Add its kind, as in \"nightly (schedule)\", or use the id that SHOW CONSUMERS gives.",
+        )),
+    }
+}
+
+fn own_consumer(session: &Session, target: &Target) -> Result<Definition> {
+    let (consumer, who) = (consumer(session, target)?, session.who());
+    if !who.is_superuser && !who.has_role(consumer.owner) {
+        let message = format!("must be owner of consumer {}", consumer.name);
+        return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+    }
+    Ok(consumer)
+}
+
+/// Without a target it waits for all consumers of the role that are not paused, and for the events that these cause.
+async fn wait_for_consumers(session: &Session, target: Option<&Target>) -> Result<()> {
+    let node = &session.worker.node;
+    let (consumers, version) = (&node.sessions.consumers, session.worker.catalog.version());
+    if let Some(target) = target {
+        let consumer = consumer(session, target)?;
+        if !consumer.kind.has_task() {
+            return Err(Failure::unsupported(format!(
+                "waiting for a {}",
+                consumer.kind.name()
+            )));
+        }
+        if consumers.held.holds(consumer.kind, consumer.id) {
+            let message = "cannot wait for a consumer that was paused by a restore";
+            return Err(
+                Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+                    .with_hint("Use ALTER CONSUMER name RESUME, or RESUME JOBS."),
+            );
+        }
+        return consumers
+            .of(consumer.id)
+            .wait_for(node.clock.now(), version)
+            .await;
+    }
+    let (mut all, who) = (consumer::all(&session.worker.catalog.load()), session.who());
+    all.retain(|known| known.kind.has_task() && (who.is_superuser || who.has_role(known.owner)));
+    all.retain(|known| !consumers.held.holds(known.kind, known.id));
+    let all: Vec<_> = all.iter().map(|known| consumers.of(known.id)).collect();
+    let events = || {
+        all.iter()
+            .map(|status| status.progress().events)
+            .sum::<u64>()
+    };
+    for _ in 0..ASYNC_TRIGGER_DEPTH_MAX + 2 {
+        let (before, now) = (events(), node.clock.now());
+        for status in all.iter().filter(|status| !status.is_paused()) {
+            status.wait_for(now, version).await?;
+        }
+        if events() == before {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns notices.
+async fn alter_consumer(
+    session: &Session,
+    consumer: &Definition,
+    action: Action,
+    letters: &[u32],
+    deadline: &Deadline,
+) -> Result<Vec<Failure>> {
+    let node = &session.worker.node;
+    let edit = match action {
+        Action::Pause | Action::Resume => Edit::Pause(action == Action::Pause),
+        Action::Restart if consumer.kind == Kind::Trigger => {
+            Edit::MoveTo(Position::at(CommitTs(node.clock.now().0 + 1)))
+        }
+        Action::Restart if consumer.kind == Kind::Webhook => {
+            let catalog = session.worker.catalog.load();
+            let source = webhook::definition(&catalog, consumer.id)?.source;
+            Edit::MoveTo(end_of(&session.worker, &catalog, source).await?)
+        }
+        // It scans its table again.
+        Action::Restart if consumer.kind == Kind::Embedding => {
+            Edit::MoveTo(Position::at(node.clock.now()))
+        }
+        Action::Restart => {
+            return Err(Failure::unsupported(format!(
+                "RESTART of a {}",
+                consumer.kind.name()
+            )));
+        }
+        // It changes nothing, but the audit log gets its row.
+        Action::Retry | Action::Discard => Edit::Forget(0),
+    };
+    let by = By::new(
+        session.statement_context([].into(), deadline),
+        session.activity(),
+    );
+    let object = format!("{} {}", consumer.kind.name(), consumer.name);
+    by.autocommit(TAG, &object, CONSUMERS, edit.of(consumer.id)?)
+        .await?;
+    match action {
+        Action::Retry | Action::Discard => {
+            deadline
+                .guard(remove_letters(
+                    session,
+                    consumer,
+                    letters,
+                    action == Action::Retry,
+                ))
+                .await?
+        }
+        Action::Restart => {
+            let status = node.sessions.consumers.of(consumer.id);
+            status.update(|progress| progress.state = State::Running);
+            Ok(Vec::new())
+        }
+        Action::Resume => {
+            nodedb_control::persist::restored::resume(&session.worker, consumer.id).await?;
+            Ok(Vec::new())
+        }
+        Action::Pause => Ok(Vec::new()),
+    }
+}
+
+/// Deletes dead letters, oldest first. With `retries`, each is applied in the same transaction, and stays if that fails.
+async fn remove_letters(
+    session: &Session,
+    consumer: &Definition,
+    chosen: &[u32],
+    retries: bool,
+) -> Result<Vec<Failure>> {
+    let mut keys = stored::letters(&session.worker, consumer.id, 1, None)
+        .await?
+        .concat();
+    if !chosen.is_empty() {
+        let key = |number: &u32| stored::letter_key(consumer.id, *number);
+        if let Some(number) = chosen.iter().find(|number| !keys.contains(&key(number))) {
+            let message = format!("dead letter {number} does not exist");
+            return Err(Failure::new(SqlState::UndefinedObject, message));
+        }
+        keys.retain(|known| chosen.iter().any(|number| key(number) == *known));
+    }
+    let mut failed = 0;
+    for keys in keys.chunks(if retries { 1 } else { 1024 }) {
+        let mut session = session_of(&session.worker, consumer)?;
+        match remove_letter_rows(&mut session, consumer, keys, retries).await {
+            Err(failure) if retries => {
+                session.roll_back_block().await;
+                note_failure(&mut session, &keys[0], &failure).await?;
+                failed += 1;
+            }
+            removed => removed?,
+        }
+    }
+    let message = format!("{failed} of {} dead letters have failed again", keys.len());
+    Ok(Vec::from_iter(
+        (failed > 0).then(|| Failure::new(SqlState::Warning, message)),
+    ))
+}
+
+async fn remove_letter_rows(
+    session: &mut Session,
+    consumer: &Definition,
+    keys: &[Value],
+    retries: bool,
+) -> Result<()> {
+    session.begin_block(Modes::default())?;
+    if retries && let Some(row) = store::get(&session.worker, DEAD_LETTERS, &keys[0]).await? {
+        Box::pin(super::retry(session, consumer, system::text(&row[SHOWN])?)).await?;
+    }
+    let rows = keys.iter().map(store::row_delete).collect::<Result<_>>()?;
+    let removed = session.write_system(DEAD_LETTERS, rows).await?;
+    if removed == 0 {
+        // Another statement was faster.
+        session.roll_back_block().await;
+        return Ok(());
+    }
+    let forget = Edit::Forget(removed as u32).of(consumer.id)?;
+    session.write_system(CONSUMERS, vec![forget]).await?;
+    session.commit_block().await
+}
+
+/// Records another failure of a dead letter.
+async fn note_failure(session: &mut Session, key: &Value, failure: &Failure) -> Result<()> {
+    let Some(mut row) = store::get(&session.worker, DEAD_LETTERS, key).await? else {
+        return Ok(());
+    };
+    let [_, _, failed_at, attempts, sqlstate, error, ..] = &mut row[..] else {
+        return Err(system::corrupt("sys.dead_letters"));
+    };
+    *failed_at = Value::TimestampTz(session.worker.node.clock.time().unix_us());
+    *attempts = Value::Int8(system::integer(attempts)? + 1);
+    (*sqlstate, *error) = (failure.sqlstate().into(), short_message(failure).into());
+    store::write(
+        &session.worker,
+        DEAD_LETTERS,
+        vec![store::row_replace(DEAD_LETTERS, &row)?],
+    )
+    .await
+}

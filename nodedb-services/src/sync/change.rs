@@ -1,0 +1,439 @@
+//! One change of a push.
+//!
+//! 1. It locks the row, and reads it with its stamps, whatever the role may see. Nothing of that reaches the client.
+//! 2. The merge decides which fields the change writes.
+//! 3. An ordinary statement writes them, so privileges, policies, constraints and triggers apply (S1). It also assigns the
+//!    fields that lose, with their stored values, so a losing write needs the same rights.
+//! 4. The fields get the stamp of the change, and the losing values become conflicts.
+
+use std::sync::Arc;
+
+use nodedb_bridge::plan::RowWrite;
+use nodedb_control::catalog::sync::{Conflict, Kind, stamps_key};
+use nodedb_control::execute::nested::RunAs;
+use nodedb_control::persist::sync::{self, Data, Entry, now_us};
+use nodedb_control::session::Session;
+use nodedb_control::session::execution::Tag;
+use nodedb_control::transaction::locks::table;
+use nodedb_control::write;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
+use nodedb_sync::merge::{Action, Outcome, Stamp, Stamps};
+use nodedb_sync::{Change, Op, to_json};
+use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, budget, json, key};
+
+use super::values::{Format, row_at};
+use super::{column, failure_of, has_key, may_write, next_command, position_of, synced_table};
+
+const OVERWRITTEN: &str = "overwritten";
+const DELETED: &str = "deleted";
+
+/// A change with the positions and the types of its table.
+struct Typed {
+    table: Arc<Collection>,
+    key: Vec<Value>,
+    set: Vec<(usize, Value)>,
+    add: Vec<(usize, Value)>,
+}
+
+impl Typed {
+    fn new(table: Arc<Collection>, change: &Change, format: Format) -> Result<Typed> {
+        let mut typed = Typed {
+            key: format.key(&table, &change.key)?,
+            table,
+            set: Vec::new(),
+            add: Vec::new(),
+        };
+        for (name, json) in &change.set {
+            let at = position_of(&typed.table, name)?;
+            typed
+                .set
+                .push((at, format.read(json, &typed.table.columns[at].data_type)?));
+        }
+        for (name, amount) in &change.add {
+            let at = position_of(&typed.table, name)?;
+            if !typed.is_counter(at) {
+                let message = format!(
+                    "column \"{name}\" of relation \"{}\" is not a counter",
+                    typed.table.name
+                );
+                return Err(Failure::new(SqlState::InvalidParameterValue, message));
+            }
+            typed.add.push((at, Value::Int8(*amount)));
+        }
+        Ok(typed)
+    }
+
+    fn is_counter(&self, at: usize) -> bool {
+        self.table
+            .properties
+            .synced
+            .iter()
+            .any(|own| own.counters.contains(&at))
+    }
+
+    /// Turns an insert into an update of the row that has its key.
+    fn join_existing(&mut self) {
+        let (counters, others): (Vec<_>, _) = std::mem::take(&mut self.set)
+            .into_iter()
+            .partition(|(at, _)| self.is_counter(*at));
+        (self.set, self.add) = (
+            others,
+            counters
+                .into_iter()
+                .filter(|(_, value)| !value.is_null())
+                .collect(),
+        );
+    }
+
+    fn columns(&self) -> impl Iterator<Item = usize> {
+        self.set.iter().chain(&self.add).map(|(at, _)| *at)
+    }
+
+    /// The statement, whose parameters are [`Typed::parameters`].
+    fn statement(&self, op: Op) -> Sql {
+        let (table, name) = (&self.table, Sql::relation(&self.table.name));
+        let assignment = |(index, at): (usize, usize)| {
+            let (name, value) = (
+                column(table, at),
+                Sql::parameter(self.key.len() + index + 1),
+            );
+            match index < self.set.len() {
+                true => sql!("{} = {}", name, value),
+                false => sql!("{} = coalesce({}, 0) + {}", name, name, value),
+            }
+        };
+        match op {
+            Op::Insert => {
+                let columns = table
+                    .key
+                    .iter()
+                    .copied()
+                    .chain(self.columns())
+                    .map(|at| column(table, at));
+                let values = (1..=self.key.len() + self.set.len()).map(Sql::parameter);
+                sql!(
+                    "INSERT INTO {} ({}) VALUES ({})",
+                    name,
+                    Sql::list(columns),
+                    Sql::list(values)
+                )
+            }
+            Op::Update => {
+                let assignments = Sql::list(self.columns().enumerate().map(assignment));
+                sql!(
+                    "UPDATE {} SET {} WHERE {}",
+                    name,
+                    assignments,
+                    has_key(table, 1)
+                )
+            }
+            Op::Delete => sql!("DELETE FROM {} WHERE {}", name, has_key(table, 1)),
+        }
+    }
+
+    fn parameters(&self) -> Vec<Value> {
+        let values = self.set.iter().chain(&self.add).map(|(_, value)| value);
+        self.key.iter().chain(values).cloned().collect()
+    }
+
+    /// A hidden row and one whose tombstone has expired give the same failure.
+    fn no_row(&self) -> Failure {
+        let message = format!(
+            "the row of table \"{}\" does not exist, or may not be changed",
+            self.table.name
+        );
+        Failure::new(SqlState::NoDataFound, message)
+    }
+}
+
+fn hash_of(value: &Value) -> Result<u64> {
+    budget::scope(|| {
+        Ok(xxhash_rust::xxh3::xxh3_64(
+            to_json(&write::sync::as_text(value)).as_bytes(),
+        ))
+    })
+}
+
+/// A value that has lost: its column, the value, its write, and why.
+type Lost = (usize, Value, Stamp, &'static str);
+
+struct Decided {
+    /// The statement to run.
+    op: Option<Op>,
+    /// The columns that get the stamp of the change.
+    won: Vec<usize>,
+    lost: Vec<Lost>,
+}
+
+impl Typed {
+    /// Replaces its values that lose by the stored ones. `own`: the stamp of the change.
+    fn decide(&mut self, action: Action, stored: &[Value], own: &Stamp) -> Decided {
+        let (mut lost, mut won) = (Vec::<Lost>::new(), Vec::from_iter(self.columns()));
+        let op = match action {
+            Action::Refuse | Action::Nothing => None,
+            Action::Lose => {
+                let values = self.set.drain(..).chain(self.add.drain(..));
+                lost.extend(values.map(|(at, value)| (at, value, own.clone(), DELETED)));
+                None
+            }
+            Action::Insert => Some(Op::Insert),
+            Action::Delete(concurrent) => {
+                let values = concurrent
+                    .into_iter()
+                    .filter_map(|(at, stamp)| Some((at, stored.get(at)?.clone(), stamp, DELETED)));
+                lost.extend(values.filter(|(_, value, ..)| !value.is_null()));
+                Some(Op::Delete)
+            }
+            Action::Update(outcomes) => {
+                for ((at, value), outcome) in self.set.iter_mut().zip(outcomes) {
+                    let differs = *value != stored[*at];
+                    let loser = match outcome {
+                        Outcome::Replaces => continue,
+                        Outcome::Wins(stamp) => (*at, stored[*at].clone(), stamp, OVERWRITTEN),
+                        Outcome::Loses => {
+                            won.retain(|other| *other != *at);
+                            (
+                                *at,
+                                std::mem::replace(value, stored[*at].clone()),
+                                own.clone(),
+                                OVERWRITTEN,
+                            )
+                        }
+                    };
+                    lost.extend(differs.then_some(loser));
+                }
+                self.columns().next().map(|_| Op::Update)
+            }
+        };
+        Decided { op, won, lost }
+    }
+}
+
+/// Checks the values of a change and the privileges for it. Nothing but its table is locked.
+async fn typed(session: &mut Session, change: &Change, format: Format) -> Result<Typed> {
+    change.check(now_us(&session.worker)).map_err(failure_of)?;
+    let typed = Typed::new(entered_table(session, &change.table).await?, change, format)?;
+    let hints = Vec::from_iter(typed.parameters().iter().map(Value::data_type_hint));
+    session
+        .prepare(&Arc::new(typed.statement(change.op).statement()?), &hints)
+        .await?;
+    Ok(typed)
+}
+
+/// Checks that a change pushed by a sync replica is valid and that the session's role has the privileges for it. Does
+/// not look at the table's rows.
+pub(super) async fn check_change(
+    session: &mut Session,
+    change: &Change,
+    format: Format,
+) -> Result<()> {
+    typed(session, change, format).await.map(drop)
+}
+
+/// Whether the change is the work of a trigger that fires here too.
+fn is_repeated(session: &Session, change: &Change) -> bool {
+    change.trigger.as_ref().is_some_and(|theirs| {
+        synced_table(session, &theirs.table).is_ok_and(|table| {
+            let mut own = table.triggers.iter();
+            own.any(|own| *own.name == theirs.name && own.state.fires())
+                && may_write(&session.who(), &table)
+        })
+    })
+}
+
+pub(super) async fn merge_change(
+    session: &mut Session,
+    replica: &str,
+    change: &Change,
+    format: Format,
+) -> Result<()> {
+    if is_repeated(session, change) {
+        return Ok(());
+    }
+    let mut typed = typed(session, change, format).await?;
+    let (table, row_key) = (typed.table.clone(), key::of_all(&typed.key)?);
+    key::check_length(&row_key)?;
+    let stamps_key = stamps_key(session.worker.database(), &table, &row_key);
+    let (mut stored, before) = locked_row(session, &typed, &row_key, &stamps_key).await?;
+    // The role must not learn more of a row that it cannot see than SQL would tell it.
+    let is_guarded = table.policies.hold_for(&table.access, &session.who());
+    if is_guarded
+        && change.op != Op::Update
+        && stored.is_some()
+        && !sees_row(session, &typed).await?
+    {
+        stored = None;
+    }
+    if change.op == Op::Insert && stored.is_some() {
+        typed.join_existing();
+    }
+    let fields = Vec::from_iter(typed.set.iter().map(|(at, _)| *at));
+    let action = before.merge(stored.is_some(), replica, change, &fields);
+    if action == Action::Refuse || action == Action::Lose && is_guarded {
+        return Err(typed.no_row());
+    }
+    let own = Stamp {
+        time_us: change.time_us,
+        version: 0,
+        replica: replica.to_owned(),
+        role: session.info().role.0,
+        pushed: typed
+            .set
+            .iter()
+            .map(|(at, value)| Ok((*at, hash_of(value)?)))
+            .collect::<Result<_>>()?,
+    };
+    let Decided { op, won, lost } = typed.decide(action, &stored.unwrap_or_default(), &own);
+    let mut rows = lost
+        .into_iter()
+        .map(|lost| conflict(session, &typed, lost))
+        .collect::<Result<Vec<_>>>()?;
+    if let Some(op) = op {
+        let tag = session
+            .run_built(&typed.statement(op), &typed.parameters())
+            .await?
+            .tag
+            .clone();
+        if !matches!(tag, Tag::Changed(_, 1..)) {
+            return Err(typed.no_row());
+        }
+        // The statement has stamped all that it changed with the present time, which stays right for what triggers did.
+        let (mut stamps, now_us) = (stamps(session, &stamps_key).await?, now_us(&session.worker));
+        if op == Op::Insert && !stamps.is_deleted() {
+            stamps.insert(now_us);
+        }
+        if op != Op::Delete && (!stamps.is_deleted() || stamps == before) {
+            stamps.write(&won, Some((replica, change.time_us)), own.role, now_us);
+            stamps.set_pushed(own.pushed);
+            rows.push(write::sync::stamps_entry(stamps_key, &stamps).put()?);
+        }
+    }
+    let context = next_command(session);
+    write::sync::put(&context, context.require_command()?, rows).await
+}
+
+/// A synced table whose definition stays until the transaction ends.
+async fn entered_table(session: &Session, name: &str) -> Result<Arc<Collection>> {
+    loop {
+        let (found, context) = (synced_table(session, name)?, next_command(session));
+        table::share(&context, found.id).await?;
+        let entered = synced_table(session, name)?;
+        if entered.id == found.id {
+            return Ok(entered);
+        }
+    }
+}
+
+async fn sees_row(session: &mut Session, typed: &Typed) -> Result<bool> {
+    let query = sql!(
+        "SELECT 1 FROM {} WHERE {}",
+        Sql::relation(&typed.table.name),
+        has_key(&typed.table, 1)
+    );
+    let batches = session
+        .run_built(&query, &typed.key)
+        .await?
+        .collect()
+        .await?;
+    Ok(batches.iter().any(|batch| batch.num_rows() > 0))
+}
+
+async fn stamps(session: &Session, key: &[u8]) -> Result<Stamps> {
+    let (statement, _snapshot) = next_command(session).snapshot();
+    let entry = sync::get(&session.worker, &statement, &[key.to_vec()], Data::With)
+        .await?
+        .pop();
+    entry.map_or_else(|| Ok(Stamps::default()), |entry| entry.parse())
+}
+
+/// The values of a row by the positions of their columns, and its stamps.
+async fn locked_row(
+    session: &Session,
+    typed: &Typed,
+    key: &[u8],
+    stamps_key: &[u8],
+) -> Result<(Option<Vec<Value>>, Stamps)> {
+    let (table, is_deletion) = (&typed.table, typed.columns().next().is_none());
+    let columns = match is_deletion {
+        true => Vec::from_iter(table.kept()),
+        false => table
+            .key
+            .iter()
+            .copied()
+            .chain(typed.set.iter().map(|(at, _)| *at))
+            .collect(),
+    };
+    let types: Vec<DataType> = columns
+        .iter()
+        .map(|at| table.columns[*at].data_type)
+        .collect();
+    let list = Sql::list(columns.iter().map(|at| column(table, *at)));
+    let query = sql!(
+        "SELECT {} FROM {} WHERE {}",
+        list,
+        Sql::relation(&table.name),
+        has_key(table, 1)
+    );
+    let mut row = None;
+    // The row may be inserted between the lock and the read. The second round locks it then.
+    for _ in 0..2 {
+        let is_locked = write::sync::lock(&next_command(session), table, key).await?;
+        let batches = RunAs::owner_of(table)
+            .query(&next_command(session), &query, typed.key.clone())
+            .await?;
+        let batch = batches.iter().find(|batch| batch.num_rows() > 0);
+        row = batch.map(|batch| row_at(batch, 0, &types)).transpose()?;
+        if is_locked || row.is_none() {
+            break;
+        }
+    }
+    let by_position = |values: Vec<Value>| {
+        let mut row = vec![Value::Null; table.columns.len()];
+        columns
+            .iter()
+            .zip(values)
+            .for_each(|(at, value)| row[*at] = value);
+        row
+    };
+    Ok((row.map(by_position), stamps(session, stamps_key).await?))
+}
+
+fn conflict(
+    session: &Session,
+    typed: &Typed,
+    (at, value, stamp, reason): Lost,
+) -> Result<RowWrite> {
+    let (table, mut written) = (&typed.table, String::new());
+    let names = table.key.iter().map(|at| &*table.columns[*at].name);
+    let key = budget::scope(|| {
+        json::write_value(&value, &mut written);
+        Ok(json::object(names.zip(&typed.key)))
+    })?;
+    let conflict = Conflict {
+        key,
+        column: Some(at),
+        value: (!value.is_null()).then_some(written),
+        reason: reason.to_owned(),
+        replica: stamp.replica,
+        role: stamp.role,
+        is_pushed: stamp.pushed.contains(&(at, hash_of(&value)?)),
+        written_us: stamp.time_us,
+        detail: None,
+    };
+    conflict_row(session, table, &conflict)
+}
+
+pub(super) fn conflict_row(
+    session: &Session,
+    table: &Collection,
+    conflict: &Conflict,
+) -> Result<RowWrite> {
+    let worker = &session.worker;
+    let key = Kind::Conflict.key(
+        worker.database(),
+        table.first_id(),
+        &worker.node.clock.next().0.to_be_bytes(),
+    );
+    Entry::new(key, now_us(worker), true, conflict).put()
+}

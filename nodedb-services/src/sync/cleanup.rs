@@ -1,0 +1,117 @@
+//! The job that deletes rows of `sys.sync`: tombstones and conflicts after their retention, and what a dropped object left.
+//!
+//! Each run goes on where the last one has stopped.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::future::LocalBoxFuture;
+use nodedb_control::background::{BackgroundJob, JobContext};
+use nodedb_control::catalog::sync::Kind;
+use nodedb_control::catalog::system::SYNC;
+use nodedb_control::node::Node;
+use nodedb_control::persist::store;
+use nodedb_control::persist::sync::{self, Data, Entry, PAGE_ROWS, now_us};
+use nodedb_types::limits::SYNC_RETENTION_SECONDS;
+use nodedb_types::{Collection, CollectionId, DatabaseId, Result, ShardId};
+
+/// Pages of one run.
+const PAGES_MAX: usize = 16;
+/// A row can commit a moment before the catalog has its object.
+const ORPHAN_SECONDS: u64 = 60;
+
+#[derive(Default)]
+pub struct SyncCleanup {
+    /// The shard that is being read, and the last key of it that was read.
+    shard: u16,
+    after: Vec<u8>,
+}
+
+/// For each database: the tables in sync by their first ids, and one table of each subscription by its id.
+type Owners = BTreeMap<DatabaseId, BTreeMap<CollectionId, Arc<Collection>>>;
+
+fn owners(node: &Node) -> Owners {
+    let mut all = Owners::new();
+    for published in node.catalogs.all() {
+        let (own, catalog) = (all.entry(published.database).or_default(), published.load());
+        for table in catalog
+            .all_collections()
+            .filter(|table| table.properties.takes_part_in_sync())
+        {
+            let ids = table
+                .properties
+                .subscribed
+                .iter()
+                .map(|subscribed| subscribed.id)
+                .chain([table.first_id()]);
+            own.extend(ids.map(|id| (id, table.clone())));
+        }
+    }
+    all
+}
+
+/// `None` if it is kept.
+fn lifetime_seconds(owners: &Owners, entry: &Entry) -> Option<u64> {
+    let (kind, database, object, rest) = Kind::parse(&entry.key)?;
+    let table = owners.get(&database).and_then(|all| all.get(&object));
+    let synced = table.and_then(|table| table.properties.synced.as_ref());
+    let has_owner = match kind {
+        Kind::Ledger | Kind::Held => owners.contains_key(&database),
+        Kind::Stamps => synced.is_some_and(|own| rest.starts_with(&own.epoch.to_be_bytes())),
+        Kind::Conflict | Kind::Outbox | Kind::Record => table.is_some(),
+    };
+    match has_owner {
+        true => entry
+            .expires
+            .then(|| synced.map_or(SYNC_RETENTION_SECONDS, |own| own.retention_seconds)),
+        false => Some(ORPHAN_SECONDS),
+    }
+}
+
+impl BackgroundJob for SyncCleanup {
+    fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (worker, now_us) = (&context.worker, now_us(&context.worker));
+            worker.node.sync.positions.forget_unused(now_us);
+            for _ in (0..PAGES_MAX).take_while(|_| !context.must_stop()) {
+                let snapshot = worker.slot.acquire();
+                let statement = worker.system_statement(snapshot.snapshot());
+                let (shard, keys) = (ShardId(self.shard), (&[][..], &self.after[..]));
+                let mut entries =
+                    sync::page_of(worker, &statement, shard, keys, Data::Without).await?;
+                self.after = entries
+                    .get(PAGE_ROWS - 1)
+                    .map(|last| last.key.clone())
+                    .unwrap_or_default();
+                let owners = if entries.is_empty() {
+                    Owners::new()
+                } else {
+                    owners(&worker.node)
+                };
+                entries.retain(|entry| {
+                    lifetime_seconds(&owners, entry)
+                        .is_some_and(|seconds| entry.time_us + seconds * 1_000_000 < now_us)
+                });
+                if !entries.is_empty() {
+                    store::write_to(
+                        worker,
+                        shard,
+                        SYNC,
+                        entries
+                            .into_iter()
+                            .map(Entry::expire)
+                            .collect::<Result<_>>()?,
+                    )
+                    .await?;
+                }
+                if self.after.is_empty() {
+                    self.shard = (self.shard + 1) % worker.node.config.shards;
+                    if self.shard == 0 {
+                        break;
+                    }
+                }
+            }
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,340 @@
+//! A pull: compares a replica's copy with its subscriptions, and waits until they differ.
+//!
+//! Each round reads all tables and the replica's ledger at one snapshot. With digests it reads every subscription whole.
+//! With a position it reads only the keys that were written since ([`nodedb_control::node::sync`]), unless a whole read is due.
+
+use std::pin::pin;
+
+use futures::FutureExt;
+use futures::future::select_all;
+use nodedb_bridge::account::Charge;
+use nodedb_bridge::runtime::until;
+use nodedb_control::execute::compute::offload;
+use nodedb_control::node::sync::{Copied, Position, PositionName};
+use nodedb_control::persist::sync::{PAGE_ROWS, now_us};
+use nodedb_control::session::Session;
+use nodedb_control::shutdown::Stage;
+use nodedb_sql::statement::transaction::{Isolation, Modes};
+use nodedb_sync::digest::Sent;
+use nodedb_sync::{Difference, PullReply, PullRequest, PullTable, to_json};
+use nodedb_types::limits::{SYNC_POLL_MS, SYNC_POSITIONS_SHARE_OF_NODE, SYNC_REFRESH_MS};
+use nodedb_types::{Result, SqlState, budget};
+
+use super::failure_of;
+use super::push::{self, wakeup_of};
+use super::source::Source;
+use super::values::Format;
+
+const NS_PER_MS: u64 = 1_000_000;
+/// A subscription that is polled pauses this many times as long as its last read took.
+const POLL_PAUSE_FACTOR: u64 = 50;
+/// Messages of more bytes in memory are encoded on another thread.
+const INLINE_BYTES_MAX: usize = 256 << 10;
+
+/// When a copy must be read whole, by the monotone clock. `at_once`: the client does not wait, and wants the present.
+fn due_ns(copy: &Copied, catalog_version: u64, at_once: bool) -> u64 {
+    let pause_ns = match copy.is_polled || copy.catalog_version != catalog_version {
+        true if at_once => return 0,
+        true => SYNC_POLL_MS * NS_PER_MS,
+        false => SYNC_REFRESH_MS * NS_PER_MS,
+    };
+    copy.read_ns + pause_ns.max(copy.cost_ns * POLL_PAUSE_FACTOR)
+}
+
+/// What the tables of one round share.
+struct Round<'a> {
+    request: &'a PullRequest,
+    /// [`Position::writes`] of the last one.
+    writes: u64,
+    catalog_version: u64,
+    memory: &'a mut Charge,
+}
+
+/// Serves a replica's pull request and returns the reply as JSON. The session is read-only from then on.
+pub async fn pull(session: &mut Session, request: &PullRequest) -> Result<String> {
+    request.check().map_err(failure_of)?;
+    session.confine();
+    let mut memory = Charge::new(session.account());
+    let reply = match Box::pin(poll(session, request, &mut memory)).await {
+        Ok(Some(reply)) => reply,
+        // A schema change has come between. The replica starts over, and logs in again.
+        Err(failure) if failure.code() != SqlState::SerializationFailure => {
+            return Err(failure);
+        }
+        _ => PullReply {
+            request: request.request,
+            ..PullReply::default()
+        },
+    };
+    aside(session, memory.bytes() > INLINE_BYTES_MAX, move || {
+        to_json(&reply)
+    })
+    .await
+}
+
+async fn aside<T: Send + 'static>(
+    session: &Session,
+    is_large: bool,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T> {
+    match is_large {
+        true => offload(&session.worker, &session.deadline(), move || Ok(work())).await,
+        false => Ok(work()),
+    }
+}
+
+/// A position counts only for the same role and the same subscriptions.
+fn position_name(
+    session: &Session,
+    request: &PullRequest,
+    time_us: u64,
+    random: u64,
+) -> PositionName {
+    let tables = Vec::from_iter(
+        request
+            .tables
+            .iter()
+            .map(|own| (&own.table, &own.condition, &own.params, &own.columns)),
+    );
+    let all = (
+        random,
+        session.worker.database().0,
+        session.info().role.0,
+        &request.replica,
+        request.text,
+        tables,
+    );
+    (
+        time_us,
+        xxhash_rust::xxh3::xxh3_128(to_json(&all).as_bytes()),
+    )
+}
+
+async fn take_position(session: &Session, request: &PullRequest, text: &str) -> Option<Position> {
+    let (time_us, random) = text.split_once('-')?;
+    let name = position_name(
+        session,
+        request,
+        time_us.parse().ok()?,
+        random.parse().ok()?,
+    );
+    let (positions, runtime) = (&session.worker.node.sync.positions, &session.worker.runtime);
+    let position = positions.take(name);
+    if position.is_none() && positions.was_crowded_after(name.0) {
+        // Otherwise replicas that displace each other's positions would read their tables without a pause.
+        runtime
+            .sleep_until(runtime.now_ns() + SYNC_POLL_MS.min(request.wait_ms.into()) * NS_PER_MS)
+            .await;
+    }
+    position
+}
+
+/// `None` if the position of the request is unknown or no longer valid.
+async fn poll(
+    session: &mut Session,
+    request: &PullRequest,
+    memory: &mut Charge,
+) -> Result<Option<PullReply>> {
+    let worker = session.worker.clone();
+    let (node, runtime, catalog_version) =
+        (&worker.node, &worker.runtime, worker.catalog.version());
+    let deadline_ns = runtime.now_ns() + u64::from(request.wait_ms) * NS_PER_MS;
+    let mut position = match &request.position {
+        None => Position::default(),
+        Some(text) => match take_position(session, request, text).await {
+            Some(position) => position,
+            None => return Ok(None),
+        },
+    };
+    memory.add(position.bytes())?;
+    let mut catalog_changed = pin!(worker.catalog.changed());
+    let mut has_waited = false;
+    let mut reply = loop {
+        let sources = position
+            .copies
+            .iter()
+            .map(|copy| copy.table.id)
+            .chain([wakeup_of(&request.replica)]);
+        let mut wakeups = Vec::from_iter(sources.map(|id| node.sync.writes.wakeups.subscribe(id)));
+        let (began_ns, mut read) = (runtime.now_ns(), Charge::new(session.account()));
+        let modes = Modes {
+            isolation: Some(Isolation::RepeatableRead),
+            is_read_only: Some(true),
+            ..Modes::default()
+        };
+        session.begin_block(modes)?;
+        let round = Round {
+            request,
+            writes: position.writes,
+            catalog_version,
+            memory: &mut read,
+        };
+        let compared = Box::pin(compare(session, round, &mut position)).await;
+        session.roll_back_block().await;
+        session.notices().take();
+        let (reply, is_news) = compared?;
+        // The login of this request may no longer be valid.
+        if has_waited && worker.catalog.version() != catalog_version {
+            return Ok(None);
+        }
+        let now_ns = runtime.now_ns();
+        if is_news || now_ns >= deadline_ns || worker.catalog.version() != catalog_version {
+            let bytes = read.bytes();
+            drop(read);
+            memory.add(bytes)?;
+            break reply;
+        }
+        drop(read);
+        // Writes that do not concern the replica cost at most half of a worker's time.
+        let pause = runtime.sleep_until(2 * now_ns - began_ns);
+        let written = pause.then(|()| {
+            select_all(wakeups.iter_mut().map(|one| one.changed().boxed_local())).map(drop)
+        });
+        let news = async {
+            tokio::select! {
+                biased;
+                () = &mut catalog_changed => false,
+                () = node.shutdown.reached(Stage::Stopping) => false,
+                () = written => true,
+            }
+        };
+        let due = position
+            .copies
+            .iter()
+            .map(|copy| due_ns(copy, catalog_version, false));
+        let mut deadline = session.deadline();
+        deadline.deadline_ns = None;
+        if deadline
+            .guard(until(&**runtime, due.chain([deadline_ns]).min(), news))
+            .await?
+            == Some(false)
+        {
+            break reply;
+        }
+        has_waited = true;
+    };
+    let (time_us, random) = (
+        now_us(&worker),
+        u64::from_le_bytes(nodedb_control::random::random()?),
+    );
+    let bytes_max = node.memory.limit() / SYNC_POSITIONS_SHARE_OF_NODE;
+    node.sync.positions.put(
+        position_name(session, request, time_us, random),
+        position,
+        bytes_max,
+    );
+    (reply.position, reply.time_us) = (Some(format!("{time_us}-{random}")), time_us);
+    Ok(Some(reply))
+}
+
+/// Moves the position to the snapshot of the transaction. Returns the reply, and whether it tells the replica anything.
+async fn compare(
+    session: &mut Session,
+    mut round: Round<'_>,
+    position: &mut Position,
+) -> Result<(PullReply, bool)> {
+    let request = round.request;
+    position.writes = session.worker.node.sync.writes.next();
+    // This takes the snapshot.
+    let ledger = push::account_of(session, &request.replica).await?.ledger;
+    let mut is_news = request.position.is_none() || ledger.applied != request.applied;
+    let (mut known, mut tables) = (std::mem::take(&mut position.copies).into_iter(), Vec::new());
+    for wanted in &request.tables {
+        let known = known.next();
+        let before = known.as_ref().map(|copy| copy.table.clone());
+        let (copy, difference) =
+            Box::pin(compare_table(session, &mut round, wanted, known)).await?;
+        is_news |= !difference.is_empty() || before.is_none_or(|before| before != copy.table);
+        position.copies.push(copy);
+        tables.push(difference);
+    }
+    let (applied, refused) = (ledger.applied, ledger.refused);
+    Ok((
+        PullReply {
+            request: request.request,
+            position: None,
+            applied,
+            refused,
+            time_us: 0,
+            tables,
+        },
+        is_news,
+    ))
+}
+
+async fn compare_table(
+    session: &mut Session,
+    round: &mut Round<'_>,
+    wanted: &PullTable,
+    mut known: Option<Copied>,
+) -> Result<(Copied, Difference)> {
+    let source = Source::new(
+        session,
+        wanted,
+        Format {
+            is_text: round.request.text,
+        },
+    )
+    .await?;
+    let (who, began_ns, catalog_version) = (
+        session.who(),
+        session.worker.runtime.now_ns(),
+        round.catalog_version,
+    );
+    let named = |difference| Difference {
+        table: wanted.table.clone(),
+        schema: source.schema(),
+        ..difference
+    };
+    let is_current = |copy: &mut Copied| {
+        copy.table == source.table
+            && copy.who == who
+            && began_ns < due_ns(copy, catalog_version, round.request.wait_ms == 0)
+    };
+    if let Some(keys) = session
+        .worker
+        .node
+        .sync
+        .writes
+        .since(round.writes, source.table.id)
+        && let Some(mut copy) = known.take_if(is_current)
+    {
+        let rows = source.rows_of(session, &keys, round.memory).await?;
+        let keys = budget::scope(|| {
+            Ok(Vec::from_iter(
+                keys.iter().map(|key| source.key_object(key)),
+            ))
+        })?;
+        let difference = copy.sent.update(Some(&keys), rows);
+        return Ok((copy, named(difference)));
+    }
+    let rows = source.all_rows(session, round.memory).await?;
+    let is_large = rows.len() > PAGE_ROWS
+        || known
+            .as_ref()
+            .is_some_and(|copy| copy.sent.bytes() > INLINE_BYTES_MAX);
+    let digests = wanted.digests.clone();
+    let compare = move || match known {
+        Some(Copied { mut sent, .. }) => {
+            let difference = sent.update(None, rows);
+            (sent, difference)
+        }
+        None => Sent::reconcile(&digests, rows),
+    };
+    let (sent, difference) = aside(session, is_large, compare).await?;
+    let (is_polled, read_ns) = (
+        source.is_polled(session).await,
+        session.worker.runtime.now_ns(),
+    );
+    let table = source.table.clone();
+    let copy = Copied {
+        sent,
+        table,
+        who,
+        catalog_version,
+        is_polled,
+        read_ns,
+        cost_ns: read_ns - began_ns,
+    };
+    Ok((copy, named(difference)))
+}

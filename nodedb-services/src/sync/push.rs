@@ -1,0 +1,334 @@
+//! A push: one transaction with the rights of the session, and a savepoint for each transaction of the replica.
+//!
+//! It locks the ledger of its replica first and moves it last. So pushes of one replica run one after another, and a change
+//! has its effect exactly if the ledger says so.
+//!
+//! A replica's transaction is applied whole or not at all (W4). The parts of a large one are held in `sys.sync` until the
+//! last one arrives. If its changes fail in their order, they are tried again as a relaxed replay, which checks the
+//! constraints between rows only at the end.
+
+use std::borrow::Cow;
+
+use nodedb_bridge::plan::OnConflict;
+use nodedb_control::catalog::sync::Kind;
+use nodedb_control::catalog::system::SYNC;
+use nodedb_control::persist::store;
+use nodedb_control::persist::sync::{self, Data, Entry, now_us};
+use nodedb_control::session::authority::redacted;
+use nodedb_control::session::{Session, transient};
+use nodedb_control::write;
+use nodedb_sql::statement::transaction::{Isolation, Modes};
+use nodedb_sync::ledger::Ledger;
+use nodedb_sync::{Change, PushReply, PushRequest, Refusal};
+use nodedb_types::{CollectionId, Failure, Result, SqlState, Value};
+use serde::{Deserialize, Serialize};
+
+use super::values::Format;
+use super::{change, failure_of, next_command};
+
+/// Runs of a push that meets deadlocks or schema changes.
+const TRIES_MAX: u32 = 8;
+const SAVEPOINT: &str = "\0sync";
+/// Classes of SQLSTATEs, and single ones, after which the replica sends a change again, beside the failures of the
+/// server's state. What a routine raises is never among them.
+const TRANSIENT: [&str; 8] = ["25006", "40", "53", "55006", "55P03", "57", "58", "XX"];
+
+/// The state that the server stores for one sync replica: its role, and a ledger of which of its changes were merged or
+/// refused.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Account {
+    role: u32,
+    /// Until then the row is not stored, so a role that can write nothing takes no space.
+    has_merged: bool,
+    pub ledger: Ledger,
+}
+
+/// The changes of one transaction that one push has brought.
+#[derive(Serialize, Deserialize)]
+struct Part<'a> {
+    is_text: bool,
+    changes: Cow<'a, [Change]>,
+}
+
+impl Part<'_> {
+    fn format(&self) -> Format {
+        Format {
+            is_text: self.is_text,
+        }
+    }
+}
+
+fn is_transient(failure: &Failure) -> bool {
+    let code = failure.code().code();
+    transient::is_transient(failure) || TRANSIENT.iter().any(|start| code.starts_with(start))
+}
+
+/// Derives a pseudo table id from a sync replica's id. The pseudo id is the key for waking that replica's waiting pull
+/// requests.
+pub(super) fn wakeup_of(replica: &str) -> CollectionId {
+    CollectionId(xxhash_rust::xxh3::xxh3_64(replica.as_bytes()) as u32)
+}
+
+/// Merges the new changes that a replica has pushed. Fails with 42501 if the replica belongs to another role.
+///
+/// If the call fails, nothing has changed. A replica's transaction that cannot succeed does not fail the call, but is
+/// listed in the reply.
+pub async fn push(session: &mut Session, request: &PushRequest) -> Result<PushReply> {
+    request.check().map_err(failure_of)?;
+    let mut tries = 1;
+    loop {
+        session.begin_block(Modes {
+            isolation: Some(Isolation::ReadCommitted),
+            ..Modes::default()
+        })?;
+        let failure = match Box::pin(merge_all(session, request)).await {
+            Err(failure) => failure,
+            Ok(account) if !account.has_merged => {
+                session.roll_back_block().await;
+                return Ok(account.ledger.reply(now_us(&session.worker)));
+            }
+            Ok(account) => match session.commit_block().await {
+                Ok(()) => {
+                    let wakeups = &session.worker.node.sync.writes.wakeups;
+                    wakeups.wake(wakeup_of(&request.replica));
+                    return Ok(account.ledger.reply(now_us(&session.worker)));
+                }
+                Err(failure) => failure,
+            },
+        };
+        session.roll_back_block().await;
+        if tries == TRIES_MAX || !failure.code().code().starts_with("40") {
+            return Err(redacted(&session.catalog(), session.info().role, failure));
+        }
+        tries += 1;
+    }
+}
+
+fn account_key(session: &Session, replica: &str) -> Vec<u8> {
+    Kind::Ledger.key(
+        session.worker.database(),
+        CollectionId(0),
+        replica.as_bytes(),
+    )
+}
+
+/// Returns the stored state of a replica as the transaction sees it, or a new state if there is none.
+pub(super) async fn account_of(session: &Session, replica: &str) -> Result<Account> {
+    let ((statement, _snapshot), role) = (next_command(session).snapshot(), session.info().role.0);
+    let account = match sync::get(
+        &session.worker,
+        &statement,
+        &[account_key(session, replica)],
+        Data::With,
+    )
+    .await?
+    .pop()
+    {
+        Some(entry) => entry.parse()?,
+        None => Account {
+            role,
+            has_merged: false,
+            ledger: Ledger::default(),
+        },
+    };
+    if account.role != role {
+        let message = format!("replica \"{replica}\" belongs to another role");
+        return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+    }
+    Ok(account)
+}
+
+fn account_entry(session: &Session, replica: &str, account: &Account) -> Entry {
+    Entry::new(
+        account_key(session, replica),
+        now_us(&session.worker),
+        false,
+        account,
+    )
+}
+
+async fn merge_all(session: &mut Session, request: &PushRequest) -> Result<Account> {
+    session.check_writable("a push")?;
+    let replica = &request.replica;
+    let new = account_entry(session, replica, &account_of(session, replica).await?);
+    let lock = store::row_touch(&Value::Bytea(new.key.clone()))?;
+    session
+        .write_system(SYNC, vec![new.insert(OnConflict::Nothing)?])
+        .await?;
+    session.write_system(SYNC, vec![lock]).await?;
+    let mut account = account_of(session, replica).await?;
+    let transaction = next_command(session).require_command()?.transaction.clone();
+    transaction
+        .deferred
+        .replay
+        .replica
+        .replace(Some(replica.clone()));
+    let stored = account.ledger.parts();
+    // The oldest part expires first. The reply then tells the replica to begin again.
+    if stored > 0
+        && held_part(session, replica, 0, Data::Without)
+            .await?
+            .is_none()
+    {
+        account.ledger.held = None;
+    }
+    let transactions = account.ledger.admit(request);
+    if account.ledger.parts() == 0 {
+        discard_parts(session, replica, stored).await?;
+    }
+    for changes in transactions {
+        let part = Part {
+            is_text: request.text,
+            changes: changes.into(),
+        };
+        take_part(session, replica, &mut account, &part).await?;
+    }
+    session
+        .write_system(SYNC, vec![account_entry(session, replica, &account).put()?])
+        .await?;
+    Ok(account)
+}
+
+fn part_key(session: &Session, replica: &str, number: u32) -> Vec<u8> {
+    let rest = [replica.as_bytes(), &[0], &number.to_be_bytes()].concat();
+    Kind::Held.key(session.worker.database(), CollectionId(0), &rest)
+}
+
+/// `None` if it has expired.
+async fn held_part(
+    session: &Session,
+    replica: &str,
+    number: u32,
+    data: Data,
+) -> Result<Option<Entry>> {
+    let (statement, _snapshot) = next_command(session).snapshot();
+    let keys = [part_key(session, replica, number)];
+    Ok(sync::get(&session.worker, &statement, &keys, data)
+        .await?
+        .pop())
+}
+
+async fn discard_parts(session: &mut Session, replica: &str, count: u32) -> Result<()> {
+    for number in 0..count {
+        let deletion = sync::delete(part_key(session, replica, number))?;
+        session.write_system(SYNC, vec![deletion]).await?;
+    }
+    Ok(())
+}
+
+/// Holds a part, or applies or refuses its transaction, and moves the ledger.
+async fn take_part(
+    session: &mut Session,
+    replica: &str,
+    account: &mut Account,
+    part: &Part<'_>,
+) -> Result<()> {
+    let (ledger, Some(last)) = (&mut account.ledger, part.changes.last()) else {
+        return Ok(());
+    };
+    let held = ledger.parts();
+    let done = match last.ends_transaction() {
+        true => Box::pin(merge_transaction(session, replica, held, part)).await,
+        // A role that can write nothing must take no space.
+        false => change::check_change(session, last, part.format()).await,
+    };
+    session.notices().take();
+    match done {
+        Err(failure) if is_transient(&failure) => return Err(failure),
+        Err(failure) => {
+            let failure = redacted(&session.catalog(), session.info().role, failure);
+            ledger.refuse(Refusal {
+                number: last.transaction(),
+                code: failure.sqlstate().to_owned(),
+                message: failure.message().to_owned(),
+                detail: failure.detail().map(str::to_owned),
+            });
+        }
+        Ok(()) if last.ends_transaction() => {
+            ledger.merged(last.number);
+            account.has_merged = true;
+        }
+        Ok(()) => {
+            ledger.hold(last);
+            account.has_merged = true;
+            let entry = Entry::new(
+                part_key(session, replica, held),
+                now_us(&session.worker),
+                true,
+                part,
+            );
+            return session
+                .write_system(SYNC, vec![entry.put()?])
+                .await
+                .map(drop);
+        }
+    }
+    discard_parts(session, replica, held).await
+}
+
+/// Applies so many held parts and the last one. After a failure none has an effect.
+async fn merge_transaction(
+    session: &mut Session,
+    replica: &str,
+    held: u32,
+    last: &Part<'_>,
+) -> Result<()> {
+    let is_single = held == 0 && last.changes.len() == 1;
+    session.savepoint(SAVEPOINT)?;
+    let mut merged = replay(session, replica, held, last, false).await;
+    // A key without a row cannot be locked. If another transaction has inserted it meanwhile, the two are merged now.
+    if merged.as_ref().is_err_and(|failure| {
+        !is_transient(failure) && (!is_single || failure.code() == SqlState::UniqueViolation)
+    }) {
+        session.roll_back_to(SAVEPOINT).await?;
+        merged = replay(session, replica, held, last, !is_single).await;
+    }
+    if merged.is_err() {
+        session.roll_back_to(SAVEPOINT).await?;
+    }
+    session.release_savepoint(SAVEPOINT)?;
+    merged
+}
+
+/// Merges the changes of a transaction, and runs the checks that its commit would run.
+async fn replay(
+    session: &mut Session,
+    replica: &str,
+    held: u32,
+    last: &Part<'_>,
+    is_relaxed: bool,
+) -> Result<()> {
+    let transaction = next_command(session).require_command()?.transaction.clone();
+    transaction.deferred.replay.is_relaxed.set(is_relaxed);
+    for number in 0..held {
+        let entry = held_part(session, replica, number, Data::With).await?;
+        merge_part(session, replica, &entry.ok_or_else(expired)?.parse()?).await?;
+    }
+    merge_part(session, replica, last).await?;
+    let context = next_command(session);
+    write::unique::write_postponed(&context, context.require_command()?).await?;
+    drop(context);
+    let deadline = session.deadline();
+    Box::pin(session.run_deferred(true, &deadline)).await
+}
+
+async fn merge_part(session: &mut Session, replica: &str, part: &Part<'_>) -> Result<()> {
+    for change in part.changes.iter() {
+        Box::pin(change::merge_change(
+            session,
+            replica,
+            change,
+            part.format(),
+        ))
+        .await?;
+        session.notices().take();
+    }
+    Ok(())
+}
+
+fn expired() -> Failure {
+    Failure::new(
+        SqlState::SerializationFailure,
+        "the first parts of the transaction have expired",
+    )
+}

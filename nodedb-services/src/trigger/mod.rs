@@ -1,0 +1,261 @@
+//! Async triggers: calls a trigger's function for each committed row event of its table.
+//!
+//! The function runs as the table's owner. It sees rows with the present columns of the table, also if these have changed
+//! since the event. Its writes carry the depth of the event plus one, which ends chains of triggers that feed each other.
+
+use std::sync::Arc;
+
+use nodedb_bridge::event::{EventOp, WriteEvent};
+use nodedb_control::catalog::consumer::Position;
+use nodedb_control::catalog::system;
+use nodedb_control::execute::compute::Computer;
+use nodedb_control::session::Session;
+use nodedb_control::transaction::routine_calls::{Invocation, TriggerData};
+use nodedb_event::retry::OnFailure;
+use nodedb_planner::plan::trigger::PlannedTrigger;
+use nodedb_query::BindContext;
+use nodedb_types::limits::{
+    ASYNC_TRIGGER_ATTEMPTS, ASYNC_TRIGGER_BATCH_MS, ASYNC_TRIGGER_DEPTH_MAX,
+};
+use nodedb_types::row::RowView;
+use nodedb_types::trigger::Event;
+use nodedb_types::{
+    Collection, CollectionId, DataType, Failure, Result, SqlState, Value, budget, json, text,
+};
+use serde_json::{Value as Json, json};
+
+use crate::consumer::feeds::{Changed, Feeds, TableChange};
+use crate::consumer::{Applied, DeadLetter, Handler, dropped};
+
+/// The consumer handler that runs the async trigger with this id.
+pub struct AsyncTrigger(pub CollectionId);
+
+type Row = Option<Vec<Value>>;
+
+/// The trigger as it is defined now.
+struct Planned {
+    table: Arc<Collection>,
+    /// One for each of its events.
+    triggers: Vec<PlannedTrigger>,
+}
+
+impl Planned {
+    fn new(session: &Session, id: CollectionId) -> Result<Planned> {
+        let catalog = session.catalog();
+        let found = catalog.all_collections().find_map(|table| {
+            let trigger = table.triggers.iter().find(|trigger| trigger.id == id)?;
+            Some((table.clone(), trigger.clone()))
+        });
+        let (table, trigger) = found.ok_or_else(|| dropped(id))?;
+        let context = BindContext {
+            catalog: session.session_catalog(catalog),
+            session: session.info(),
+            text: "",
+        };
+        let environment = session.environment();
+        let triggers = budget::scope(|| {
+            nodedb_query::async_trigger(&table, &trigger, &context, &environment)
+        })?;
+        Ok(Planned { table, triggers })
+    }
+
+    fn of(&self, event: Event) -> Option<&PlannedTrigger> {
+        self.triggers.iter().find(|trigger| trigger.event == event)
+    }
+
+    async fn call(
+        &self,
+        session: &mut Session,
+        trigger: &PlannedTrigger,
+        old: Row,
+        new: Row,
+    ) -> Result<()> {
+        let call = Invocation {
+            callee: trigger.callee.clone(),
+            arguments: Vec::new(),
+            role: None,
+            trigger: Some(TriggerData {
+                definition: trigger.definition.clone(),
+                table: self.table.clone(),
+                event: trigger.event,
+                depth: usize::from(session.event_depth()),
+                old,
+                new,
+                tables: Vec::new(),
+            }),
+        };
+        let deadline = session.deadline();
+        session.invoke(call, &deadline, None, false).await.map(drop)
+    }
+
+    /// A stored row of `then`, with the present columns. One that was added since is NULL.
+    fn row(&self, then: &Collection, image: &Option<Arc<[u8]>>) -> Result<Row> {
+        let Some(row) = image.as_deref().map(RowView::new).transpose()? else {
+            return Ok(None);
+        };
+        let mut values = vec![Value::Null; self.table.columns.len()];
+        for at in self.table.kept().filter(|at| *at < then.columns.len()) {
+            let (from, to) = (then.columns[at].data_type, self.table.columns[at].data_type);
+            // The labels of an enum may have changed, but not their stored form.
+            let is_same_enum = matches!(to, DataType::Logical(_))
+                && to.user_oid().is_some()
+                && to.user_oid() == from.user_oid();
+            values[at] = match from == to || is_same_enum {
+                true => row.column(at, &to)?.to_owned(),
+                false => converted(row.column(at, &from)?.to_owned(), &to)?,
+            };
+        }
+        Ok(Some(values))
+    }
+}
+
+async fn fires(session: &Session, trigger: &PlannedTrigger, old: &Row, new: &Row) -> Result<bool> {
+    let computer = Computer::new(session.worker.clone(), session.deadline());
+    computer
+        .fires(trigger, old.as_deref(), new.as_deref())
+        .await
+}
+
+fn converted(value: Value, to: &DataType) -> Result<Value> {
+    match as_text(&value) {
+        Some(text) => budget::scope(|| value.coerce(to).or_else(|_| text::parse(&text, to))),
+        None => Ok(Value::Null),
+    }
+}
+
+fn as_text(value: &Value) -> Option<String> {
+    (!value.is_null()).then(|| {
+        let mut out = String::new();
+        text::format(value, &mut out);
+        out
+    })
+}
+
+fn event_of(row: &WriteEvent) -> Event {
+    match row.op {
+        EventOp::Insert => Event::Insert,
+        EventOp::Update => Event::Update,
+        EventOp::Delete => Event::Delete,
+    }
+}
+
+impl Handler for AsyncTrigger {
+    type Source = Feeds;
+
+    const ON_FAILURE: OnFailure = OnFailure::IsolateEvent;
+
+    fn source(&self, from: Position) -> Feeds {
+        Feeds::new(from)
+    }
+
+    async fn apply(&mut self, session: &mut Session, changes: &[TableChange]) -> Result<Applied> {
+        let planned = Planned::new(session, self.0)?;
+        let runtime = session.worker.runtime.clone();
+        // The transaction keeps the row locks of all its calls, and writers may wait for them.
+        let end_ns = runtime.now_ns() + ASYNC_TRIGGER_BATCH_MS * 1_000_000;
+        for (at, change) in changes.iter().enumerate() {
+            let Changed::Row(event) = &change.what else {
+                continue;
+            };
+            let Some(trigger) = planned.of(event_of(event)) else {
+                continue;
+            };
+            session.pace(&session.deadline()).await?;
+            let old = planned.row(&change.table, &event.before)?;
+            let new = planned.row(&change.table, &event.after)?;
+            if !fires(session, trigger, &old, &new).await? {
+                continue;
+            }
+            // A core records one actor for a transaction, so all its calls must have the same depth.
+            let (depth, of_batch) = (event.actor.depth() + 1, session.event_depth());
+            if of_batch != 0 && (depth != of_batch || runtime.now_ns() >= end_ns) {
+                return Ok(Applied::Events(at));
+            }
+            if depth > ASYNC_TRIGGER_DEPTH_MAX {
+                let message = format!(
+                    "async triggers have fired each other more than {ASYNC_TRIGGER_DEPTH_MAX} levels deep"
+                );
+                return Err(Failure::new(SqlState::StatementTooComplex, message));
+            }
+            session.set_event_depth(depth);
+            planned.call(session, trigger, old, new).await?;
+        }
+        Ok(Applied::Events(changes.len()))
+    }
+
+    fn attempts_max(&self, failure: &Failure) -> u32 {
+        match failure.code() {
+            SqlState::StatementTooComplex => 1,
+            _ => ASYNC_TRIGGER_ATTEMPTS,
+        }
+    }
+
+    /// The payload has the text of each column by position, which stays valid over schema changes.
+    fn dead_letter(&self, change: &TableChange) -> Result<DeadLetter> {
+        let Changed::Row(event) = &change.what else {
+            let (shown, payload) = ("{}".to_owned(), "{}".to_owned());
+            return Ok(DeadLetter {
+                commit_ts: change.commit_ts,
+                shown,
+                payload,
+            });
+        };
+        let (old, new, op) = (
+            change.values(&event.before)?,
+            change.values(&event.after)?,
+            event_of(event).name(),
+        );
+        let object = |row: &Row| match row {
+            Some(row) => Value::Jsonb(json::object(
+                change
+                    .table
+                    .shown()
+                    .map(|(at, column)| (&*column.name, &row[at])),
+            )),
+            None => Value::Null,
+        };
+        let texts = |row: &Row| {
+            row.as_ref()
+                .map(|row| row.iter().map(as_text).collect::<Vec<_>>())
+        };
+        let shown = [
+            ("op", Value::Text(op.to_lowercase())),
+            ("before", object(&old)),
+            ("after", object(&new)),
+        ];
+        Ok(DeadLetter {
+            commit_ts: change.commit_ts,
+            shown: json::object(shown.iter().map(|(name, value)| (*name, value))),
+            payload: json!({ "op": op, "old": texts(&old), "new": texts(&new) }).to_string(),
+        })
+    }
+
+    async fn retry(&mut self, session: &mut Session, payload: &str) -> Result<()> {
+        let payload: Json =
+            serde_json::from_str(payload).map_err(|_| system::corrupt("sys.dead_letters"))?;
+        let planned = Planned::new(session, self.0)?;
+        let event = Event::ALL
+            .into_iter()
+            .find(|event| payload["op"] == event.name());
+        let Some(trigger) = event.and_then(|event| planned.of(event)) else {
+            return Ok(());
+        };
+        let table = &planned.table;
+        let row = |texts: &Json| -> Result<Row> {
+            let mut values = vec![Value::Null; table.columns.len()];
+            for (at, text) in table
+                .kept()
+                .filter_map(|at| Some((at, texts[at].as_str()?)))
+            {
+                values[at] = budget::scope(|| text::parse(text, &table.columns[at].data_type))?;
+            }
+            Ok(texts.is_array().then_some(values))
+        };
+        let (old, new) = (row(&payload["old"])?, row(&payload["new"])?);
+        if fires(session, trigger, &old, &new).await? {
+            session.set_event_depth(1);
+            planned.call(session, trigger, old, new).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,326 @@
+//! Finds the values of a view's keys on which a batch of events has an effect.
+//!
+//! Each key has its own set of values, so the result may cover more rows than have changed. A key with too many values is
+//! left out. Without any key left, all rows are affected.
+
+use std::collections::BTreeMap;
+
+use arrow::array::RecordBatch;
+use futures::StreamExt;
+use nodedb_bridge::event::WriteEvent;
+use nodedb_control::ddl::table::incremental::{Analysis, State};
+use nodedb_control::ddl::table::timeseries;
+use nodedb_control::execute::read;
+use nodedb_control::session::Session;
+use nodedb_planner::plan::Plan;
+use nodedb_query::Incremental;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
+use nodedb_types::arrow_map::{BatchBuilder, value_at};
+use nodedb_types::value::{Array, Element};
+use nodedb_types::{ActorId, Collection, DataType, Result, Value, key, threshold};
+
+use crate::consumer::feeds::{Changed, TableChange};
+
+/// Bytes of changed rows that are held. Beyond it a view of one table looks up their keys, and a join gives up.
+const IMAGE_BYTES_MAX: usize = 4 << 20;
+/// Bytes of the values of one key. They must fit an array.
+const KEY_BYTES_MAX: usize = 256 << 10;
+const DAY_US: i64 = 86_400_000_000;
+
+/// The affected values of one key.
+struct Key {
+    column: usize,
+    element: Element,
+    /// By their key bytes, so in ascending order.
+    values: BTreeMap<Vec<u8>, Value>,
+    has_null: bool,
+    bytes: usize,
+}
+
+/// The rows of a view that may have changed.
+pub(super) struct Restriction {
+    keys: Vec<Key>,
+    is_empty: bool,
+}
+
+pub(super) struct Collector<'a> {
+    session: &'a Session,
+    analysis: &'a Analysis,
+    state: State,
+    /// The changed rows of each source.
+    images: Vec<BatchBuilder>,
+    restriction: Restriction,
+}
+
+/// A value of a time column, in microseconds.
+fn micros(time: &Value) -> Option<i64> {
+    match time {
+        Value::Timestamp(us) | Value::TimestampTz(us) => Some(*us),
+        Value::Date(days) => Some(i64::from(*days).saturating_mul(DAY_US)),
+        _ => None,
+    }
+}
+
+fn builders(query: &Incremental) -> Vec<BatchBuilder> {
+    let columns = query.sources.iter().map(|s| Incremental::image_columns(s));
+    columns.map(|columns| BatchBuilder::new(&columns)).collect()
+}
+
+impl Key {
+    fn is_usable(&self) -> bool {
+        self.bytes <= threshold(KEY_BYTES_MAX, 256)
+    }
+
+    fn add(&mut self, value: Value) -> Result<()> {
+        if value.is_null() {
+            self.has_null = true;
+            return Ok(());
+        }
+        let mut bytes = Vec::new();
+        key::encode(&value, &mut bytes)?;
+        let size = bytes.len() + 4;
+        self.bytes += self.values.insert(bytes, value).map_or(size, |_| 0);
+        if !self.is_usable() {
+            self.values.clear();
+        }
+        Ok(())
+    }
+}
+
+impl Restriction {
+    fn is_all(&self) -> bool {
+        !self.is_empty && !self.keys.iter().any(Key::is_usable)
+    }
+
+    fn add(&mut self, rows: &RecordBatch) -> Result<()> {
+        self.is_empty &= rows.num_rows() == 0;
+        for (key, column) in self.keys.iter_mut().zip(rows.columns()) {
+            for row in 0..rows.num_rows() {
+                if key.is_usable() {
+                    key.add(value_at(column, row, &DataType::from(key.element))?)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Builds a SQL condition that selects the view's affected rows, and returns its terms and their parameter values.
+    /// Returns `None` if no row is affected.
+    pub(super) fn condition(&self, view: &Collection) -> Result<Option<(Vec<Sql>, Vec<Value>)>> {
+        let (mut terms, mut parameters) = (Vec::new(), Vec::new());
+        let mut parameter = |value: Value| {
+            parameters.push(value);
+            Sql::parameter(parameters.len())
+        };
+        for key in self.keys.iter().filter(|key| key.is_usable()) {
+            let (name, values) = (
+                Sql::name(&view.columns[key.column].name),
+                key.values.values(),
+            );
+            let (Some(first), Some(last)) = (values.clone().next(), values.clone().next_back())
+            else {
+                terms.push(sql!("{} IS NULL", name));
+                continue;
+            };
+            let list = parameter(Value::Array(Array::new(key.element, values)?));
+            terms.push(match key.has_null {
+                true => sql!("({} = ANY ({}) OR {} IS NULL)", name, list, name),
+                false => sql!("{} = ANY ({})", name, list),
+            });
+            // A range of buckets becomes a range of the source's time.
+            if !key.has_null && micros(first).is_some() {
+                let [first, last] = [first, last].map(|time| parameter(time.clone()));
+                terms.push(sql!("{} >= {} AND {} <= {}", name, first, name, last));
+            }
+        }
+        Ok((!self.is_empty).then_some((terms, parameters)))
+    }
+}
+
+impl<'a> Collector<'a> {
+    pub(super) fn new(session: &'a Session, analysis: &'a Analysis, state: State) -> Collector<'a> {
+        let key = |&(column, element): &(usize, Element)| Key {
+            column,
+            element,
+            values: BTreeMap::new(),
+            has_null: false,
+            bytes: 0,
+        };
+        Collector {
+            session,
+            analysis,
+            state,
+            images: builders(&analysis.query),
+            restriction: Restriction {
+                keys: analysis.query.keys.iter().map(key).collect(),
+                is_empty: true,
+            },
+        }
+    }
+
+    /// Stops collecting keys, and marks all rows of the view as affected.
+    pub(super) fn give_up(&mut self) {
+        self.restriction = Restriction {
+            keys: Vec::new(),
+            is_empty: false,
+        };
+    }
+
+    /// Whether the collector still needs to see further events to determine the view's affected rows.
+    pub(super) fn needs_events(&self) -> bool {
+        !self.restriction.is_all() || self.analysis.bucket.is_some()
+    }
+
+    pub(super) async fn add(&mut self, change: &TableChange) -> Result<()> {
+        let query = &self.analysis.query;
+        let event = match &change.what {
+            Changed::Row(event) => event,
+            Changed::Table(event) => {
+                tracing::debug!(?event, "a view is computed again");
+                self.give_up();
+                return Ok(());
+            }
+        };
+        let (before, after) = (change.values(&event.before)?, change.values(&event.after)?);
+        if self.note_retention(change, event, before.as_deref())?
+            && query.scans_of(Some(change.feed)) == 1
+        {
+            return Ok(());
+        }
+        let source = &query.sources[change.feed];
+        // A new column does not change the version.
+        let shape = |table: &Collection| (table.id, table.version, table.columns.len());
+        if shape(&change.table) != shape(source) {
+            self.give_up();
+            return Ok(());
+        }
+        let images = &mut self.images[change.feed];
+        for (at, row) in after.iter().chain(&before).enumerate() {
+            for (column, value) in row.iter().chain([&Value::Bool(at == 0)]).enumerate() {
+                images.push_value(column, value)?;
+            }
+            images.end_row();
+        }
+        if self.images.iter().map(BatchBuilder::bytes).sum::<usize>()
+            > threshold(IMAGE_BYTES_MAX, 64)
+        {
+            if query.scans_of(None) > 1 {
+                self.give_up();
+            }
+            self.look_up().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether retention has deleted a row of the bucketed source, which freezes its bucket.
+    fn note_retention(
+        &mut self,
+        change: &TableChange,
+        event: &WriteEvent,
+        before: Option<&[Value]>,
+    ) -> Result<bool> {
+        let bucket = self.analysis.bucket.as_ref();
+        let bucket = bucket.filter(|bucket| bucket.source == change.feed);
+        let time = bucket.and_then(|bucket| micros(before?.get(bucket.source_column)?));
+        let (Some(time), None, ActorId::SYSTEM) = (time, &event.after, event.actor) else {
+            return Ok(false);
+        };
+        // The table may have had a shorter retention then.
+        if time < self.state.deleted_before_us {
+            return Ok(true);
+        }
+        // The retention of another table deletes rows too, through foreign keys.
+        let Some(retention) = timeseries::retention(&change.table)? else {
+            return Ok(false);
+        };
+        let commit_us = (change.commit_ts.unix_ms() as i64 + 1) * 1000;
+        let utc = nodedb_types::datetime::TimeZone::of_offset(0);
+        let is_old = nodedb_expr::function::add_in(&utc, commit_us, retention, -1)
+            .is_ok_and(|oldest| time < oldest);
+        if is_old {
+            self.state.deleted_before_us = self.state.deleted_before_us.max(time + 1);
+        }
+        Ok(is_old)
+    }
+
+    /// Runs a query and passes on its rows, until `each` returns false.
+    async fn run(
+        session: &Session,
+        query: &Incremental,
+        plan: Plan,
+        mut each: impl FnMut(&RecordBatch) -> Result<bool>,
+    ) -> Result<()> {
+        let deadline = session.deadline();
+        let context = session.statement_context(query.schema_versions.clone(), &deadline);
+        let mut rows = read::start(context, plan).await?;
+        while let Some(batch) = deadline.guard(rows.next()).await? {
+            if !each(&batch?)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Turns the images into keys. The queries evaluate expressions on rows that no longer exist, that never met, or that a
+    /// policy hides. So their errors are not those of the view, and are never shown.
+    async fn look_up(&mut self) -> Result<()> {
+        let images = std::mem::replace(&mut self.images, builders(&self.analysis.query));
+        let images = images.into_iter().map(|mut builder| builder.finish());
+        let images = images.collect::<Result<Vec<_>>>()?;
+        if images.iter().all(|rows| rows.num_rows() == 0) {
+            return Ok(());
+        }
+        let counted = self.count_dropped(&images).await;
+        if self.restriction.keys.is_empty() || self.restriction.is_all() {
+            self.give_up();
+        } else if let Err(failure) = counted.and(self.add_keys(&images).await) {
+            tracing::debug!(
+                code = failure.sqlstate(),
+                "could not find the changed rows of a view"
+            );
+            self.give_up();
+        }
+        Ok(())
+    }
+
+    async fn add_keys(&mut self, images: &[RecordBatch]) -> Result<()> {
+        let (session, query) = (self.session, &self.analysis.query);
+        let Some(plans) = query.affected_keys(images, &session.environment())? else {
+            self.give_up();
+            return Ok(());
+        };
+        for plan in plans {
+            let restriction = &mut self.restriction;
+            let each = |rows: &RecordBatch| restriction.add(rows).map(|()| !restriction.is_all());
+            Collector::run(session, query, plan, each).await?;
+        }
+        Ok(())
+    }
+
+    /// Counts the events in frozen buckets.
+    async fn count_dropped(&mut self, images: &[RecordBatch]) -> Result<()> {
+        let (session, analysis) = (self.session, self.analysis);
+        let before_us = analysis.frozen_before_us(&session.worker, self.state)?;
+        let (Some(bucket), Some(before_us)) = (&analysis.bucket, before_us) else {
+            return Ok(());
+        };
+        let query = &analysis.query;
+        let plan = query.buckets_of(bucket, &images[bucket.source], &session.environment())?;
+        let data_type = query.sources[bucket.source].columns[bucket.source_column].data_type;
+        let dropped = &mut self.state.dropped;
+        let each = |rows: &RecordBatch| {
+            for row in 0..rows.num_rows() {
+                let start = micros(&value_at(rows.column(0), row, &data_type.unrounded())?);
+                *dropped += i64::from(start.is_some_and(|start| start < before_us));
+            }
+            Ok(true)
+        };
+        Collector::run(session, query, plan, each).await
+    }
+
+    pub(super) async fn finish(mut self) -> Result<(Restriction, State)> {
+        self.look_up().await?;
+        Ok((self.restriction, self.state))
+    }
+}

@@ -1,0 +1,290 @@
+//! Maintains an incremental view. Each batch makes the view equal to its query at one snapshot:
+//!
+//! 1. It takes a snapshot, and reads all events from the position up to it.
+//! 2. Queries over the changed rows give the values of the view's keys that may be affected ([`keys`]).
+//! 3. It deletes the view's rows with these keys, and inserts those that the query gives for them.
+//!
+//! Where the keys are not known, all rows are computed again. A batch that exceeds the limits of a statement is replaced by
+//! a `REFRESH`. Frozen buckets are never written. Everything runs as the view's owner, under the owner's row policies (S2).
+
+mod keys;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nodedb_control::catalog::Snapshot;
+use nodedb_control::catalog::consumer::{Definition, Position};
+use nodedb_control::ddl::table::incremental::{Analysis, State};
+use nodedb_control::ddl::table::materialized;
+use nodedb_control::execute::nested::RunAs;
+use nodedb_control::node::Worker;
+use nodedb_control::session::Session;
+use nodedb_control::write;
+use nodedb_event::retry::OnFailure;
+use nodedb_planner::plan::Plan;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
+use nodedb_sql::statement::transaction::{Isolation, Modes};
+use nodedb_types::{Collection, CollectionId, CommitTs, Failure, Result, SqlState, Value};
+
+use crate::consumer::feeds::Feeds;
+use crate::consumer::{Applied, Batch, Handler, Source, dropped, session_of};
+use keys::Collector;
+
+/// After a batch the consumer pauses for as long as that took, but at most this. So small writes are applied together.
+const PAUSE_NS_MAX: u64 = 1_000_000_000;
+
+/// What the handler and its sources share.
+struct Shared {
+    consumer: Definition,
+    /// With the version of the catalog.
+    analysis: RefCell<Option<(u64, Rc<Analysis>)>>,
+    next_batch_ns: Cell<u64>,
+}
+
+pub(crate) struct IncrementalView {
+    shared: Rc<Shared>,
+    method: Method,
+}
+
+/// How the next batch computes the view.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Method {
+    ByKeys,
+    /// After a failure on a value, which the restriction to keys can cause.
+    AllRows,
+    /// After a batch that was too large. A refresh streams its rows.
+    Refresh,
+}
+
+/// The event source of an incremental view's consumer. When the view needs an update, it yields a single event that holds
+/// the position from which to read the changes.
+pub(crate) struct Changes {
+    shared: Rc<Shared>,
+    feeds: Feeds,
+    at: Position,
+}
+
+fn view_of(catalog: &Snapshot, id: CollectionId) -> Result<Arc<Collection>> {
+    let mut all = catalog.all_collections();
+    let view = all.find(|view| view.consumer() == Some(id));
+    view.cloned().ok_or_else(|| dropped(id))
+}
+
+impl Shared {
+    fn analysis(&self, worker: &Worker) -> Result<Rc<Analysis>> {
+        self.analysis_in(worker, worker.catalog.load())
+    }
+
+    fn analysis_in(&self, worker: &Worker, catalog: Arc<Snapshot>) -> Result<Rc<Analysis>> {
+        if let Some((version, known)) = &*self.analysis.borrow()
+            && *version == catalog.version()
+        {
+            return Ok(known.clone());
+        }
+        let view = view_of(&catalog, self.consumer.id)?;
+        let analysis = Rc::new(Analysis::of(worker, &catalog, &view)?);
+        self.analysis
+            .replace(Some((catalog.version(), analysis.clone())));
+        Ok(analysis)
+    }
+}
+
+impl Source for Changes {
+    type Event = Position;
+
+    async fn read(
+        &mut self,
+        worker: &Rc<Worker>,
+        consumer: &Definition,
+    ) -> Result<Batch<Position>> {
+        let state = State::of(&self.at);
+        let status = worker.node.sessions.consumers.of(consumer.id);
+        status.update(|progress| progress.dropped = state.dropped as u64);
+        let mut batch = self.feeds.read(worker, consumer).await?;
+        if state.meaning == State::UNPOPULATED {
+            while !batch.events.is_empty() {
+                batch = self.feeds.read(worker, consumer).await?;
+            }
+        } else if !batch.events.is_empty() || self.shared.analysis(worker)?.meaning != state.meaning
+        {
+            let next_ns = self.shared.next_batch_ns.get();
+            worker.runtime.sleep_until(next_ns).await;
+            return Ok(Batch {
+                events: vec![self.at.clone()],
+                positions: vec![self.at.clone()],
+                end: self.at.clone(),
+            });
+        }
+        self.at = state.at(batch.end);
+        Ok(Batch {
+            end: self.at.clone(),
+            ..Batch::default()
+        })
+    }
+
+    async fn wait(&mut self, worker: &Rc<Worker>) -> Result<()> {
+        self.feeds.wait(worker).await
+    }
+}
+
+impl Handler for IncrementalView {
+    type Source = Changes;
+
+    const ON_FAILURE: OnFailure = OnFailure::Retry;
+
+    fn source(&self, from: Position) -> Changes {
+        Changes {
+            shared: self.shared.clone(),
+            feeds: Feeds::new(from.clone()),
+            at: from,
+        }
+    }
+
+    fn modes(&self) -> Modes {
+        Modes {
+            isolation: Some(Isolation::RepeatableRead),
+            is_read_only: None,
+            is_deferrable: None,
+        }
+    }
+
+    async fn apply(&mut self, session: &mut Session, events: &[Position]) -> Result<Applied> {
+        let runtime = session.worker.runtime.clone();
+        let begin_ns = runtime.now_ns();
+        let applied = match self.method {
+            Method::Refresh => self.refresh(&session.worker, &events[0]).await,
+            Method::ByKeys | Method::AllRows => self.maintain(session, &events[0]).await,
+        };
+        let too_large = [SqlState::OutOfMemory, SqlState::ProgramLimitExceeded];
+        self.method = match &applied {
+            _ if self.method == Method::Refresh => Method::ByKeys,
+            Err(failure) if too_large.contains(&failure.code()) => Method::Refresh,
+            Err(failure) if failure.is_of_values() => Method::AllRows,
+            _ => Method::ByKeys,
+        };
+        let end_ns = runtime.now_ns();
+        let pause_ns = (end_ns - begin_ns).min(PAUSE_NS_MAX);
+        self.shared.next_batch_ns.set(end_ns + pause_ns);
+        applied
+    }
+}
+
+impl IncrementalView {
+    pub(crate) fn new(consumer: Definition) -> IncrementalView {
+        IncrementalView {
+            shared: Rc::new(Shared {
+                consumer,
+                analysis: RefCell::default(),
+                next_batch_ns: Cell::new(0),
+            }),
+            method: Method::ByKeys,
+        }
+    }
+
+    /// Runs in a transaction of its own, which moves the position. The runner then finds it moved, and reads it again.
+    async fn refresh(&self, worker: &Rc<Worker>, from: &Position) -> Result<Applied> {
+        let mut session = session_of(worker, &self.shared.consumer)?;
+        session.timeout_ns = None;
+        let view = view_of(&session.catalog(), self.shared.consumer.id)?;
+        let refresh = sql!("REFRESH MATERIALIZED VIEW {}", Sql::relation(&view.name));
+        session.begin_block(Modes::default())?;
+        Box::pin(session.run_built(&refresh, &[])).await?;
+        session.commit_block().await?;
+        Ok(Applied::Until {
+            position: from.clone(),
+            events: 1,
+        })
+    }
+
+    async fn maintain(&self, session: &Session, from: &Position) -> Result<Applied> {
+        let (worker, consumer) = (&session.worker, &self.shared.consumer);
+        let transaction = session.transaction();
+        let transaction =
+            transaction.ok_or_else(|| Failure::internal("a batch without a transaction"))?;
+        let snapshot = transaction.snapshot().snapshot();
+        let (analysis, state) = (self.shared.analysis(worker)?, State::of(from));
+        transaction.check_filled(&analysis.query.schema_versions)?;
+        let mut collector = Collector::new(session, &analysis, state);
+        if state.meaning != analysis.meaning || self.method == Method::AllRows {
+            collector.give_up();
+        }
+        let (mut feeds, mut events) = (Feeds::new(from.clone()), 0);
+        while collector.needs_events() {
+            let batch = feeds.read(worker, consumer).await?;
+            for change in batch.events.iter().filter(|c| c.commit_ts <= snapshot) {
+                collector.add(change).await?;
+                events += 1;
+            }
+            if batch.end.commit_ts > snapshot {
+                break;
+            }
+        }
+        let (restriction, state) = collector.finish().await?;
+        // The events may have told of a schema change, which is published by now.
+        let catalog = worker.catalog.load();
+        let view = view_of(&catalog, consumer.id)?;
+        // Rows that are computed under other policies must not count as current, even if those change back.
+        let meaning = match self.shared.analysis_in(worker, catalog.clone())?.meaning {
+            same if same == analysis.meaning => same,
+            _ => State::OUTDATED,
+        };
+        if let Some((mut terms, parameters)) = restriction.condition(&view)? {
+            let frozen = analysis.frozen(&view, analysis.frozen_before_us(worker, state)?);
+            terms.push(sql!("NOT ({})", frozen));
+            let catalog = catalog.along(&session.info().path, session.info().role);
+            recompute(
+                session,
+                &catalog,
+                &view,
+                &Sql::join(" AND ", terms),
+                &parameters,
+            )
+            .await?;
+        }
+        // Update the count before the position, so that it is visible after `WAIT FOR CONSUMER`.
+        let status = worker.node.sessions.consumers.of(consumer.id);
+        status.update(|progress| progress.dropped = state.dropped as u64);
+        let state = State { meaning, ..state };
+        Ok(Applied::Until {
+            position: state.at(Position::at(CommitTs(snapshot.0 + 1))),
+            events: events.max(1),
+        })
+    }
+}
+
+/// Replaces the view's rows that satisfy a condition by those of its query.
+async fn recompute(
+    session: &Session,
+    catalog: &Snapshot,
+    view: &Collection,
+    condition: &Sql,
+    parameters: &[Value],
+) -> Result<()> {
+    let (catalog, query) = materialized::with_query(catalog, view)?;
+    let (catalog, name) = (Arc::new(catalog), Sql::relation(&view.name));
+    let run_as = RunAs::owner_of(view);
+    let delete = sql!("DELETE FROM {} WHERE {}", name, condition);
+    let insert = sql!(
+        "INSERT INTO {} SELECT * FROM {} WHERE {}",
+        name,
+        query,
+        condition
+    );
+    for statement in [delete, insert] {
+        let mut context = session.statement_context([].into(), &session.deadline());
+        let tree = statement.tree()?;
+        let Plan::Write(plan) =
+            run_as.plan_over(catalog.clone(), &mut context, &tree, parameters.to_vec())?
+        else {
+            return Err(Failure::internal("a write became a read"));
+        };
+        let transaction = &context.require_command()?.transaction;
+        transaction.check_filled(&context.schema_versions)?;
+        // The runner repeats the whole batch.
+        let again = async || Err(nodedb_control::transaction::changed_meanwhile());
+        Box::pin(write::write(&context, *plan, again)).await?;
+    }
+    Ok(())
+}
