@@ -47,73 +47,73 @@ fn shown_columns() -> Arc<[ResultColumn]> {
     ])
 }
 
-impl Session {
-    pub(super) async fn run_token_statement(
-        &self,
-        statement: &TokenStatement,
-        deadline: &Deadline,
-    ) -> Result<Execution> {
-        let own = &*self.info.user;
-        let role = |name: &Option<Ident>| match name {
-            Some(name) => role_name(name, &self.info),
-            None => Ok(own.to_owned()),
-        };
-        match statement {
-            TokenStatement::Create {
-                name,
-                role: of,
-                valid_for,
-            } => {
-                let (name, role) = (name::fold(name)?, role(of)?);
-                let valid_for = parse_interval(valid_for)?;
-                let made = Rc::new(Cell::new(String::new()));
-                let result = made.clone();
-                let task = move |ddl, mut stop| async move {
-                    let stop = &mut stop;
-                    let token = access_token::create(&ddl, name, &role, valid_for, stop);
-                    result.set(token.await?);
-                    Ok(Outcome::Done)
-                };
-                self.change_schema("CREATE TOKEN", deadline, task).await?;
-                let columns = created_columns();
-                let batches = rows(&columns, vec![vec![text(made.take())]])?;
-                Ok(Execution::ready(columns, CREATED, batches))
-            }
-            TokenStatement::Drop {
-                name,
-                role: of,
-                if_exists,
-            } => {
-                let (name, role, if_exists) = (name::fold(name)?, role(of)?, *if_exists);
-                let task = move |ddl, mut stop| async move {
-                    let stop = &mut stop;
-                    access_token::drop_token(&ddl, &name, &role, if_exists, stop).await
-                };
-                self.change_schema("DROP TOKEN", deadline, task).await
-            }
-            TokenStatement::Show => self.show_tokens(),
+pub(super) async fn run_token_statement(
+    session: &Session,
+    statement: &TokenStatement,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    let own = &*session.info.user;
+    let role = |name: &Option<Ident>| match name {
+        Some(name) => role_name(name, &session.info),
+        None => Ok(own.to_owned()),
+    };
+    match statement {
+        TokenStatement::Create {
+            name,
+            role: of,
+            valid_for,
+        } => {
+            let (name, role) = (name::fold(name)?, role(of)?);
+            let valid_for = parse_interval(valid_for)?;
+            let made = Rc::new(Cell::new(String::new()));
+            let result = made.clone();
+            let task = move |ddl, mut stop| async move {
+                let stop = &mut stop;
+                let token = access_token::create(&ddl, name, &role, valid_for, stop);
+                result.set(token.await?);
+                Ok(Outcome::Done)
+            };
+            session
+                .change_schema("CREATE TOKEN", deadline, task)
+                .await?;
+            let columns = created_columns();
+            let batches = rows(&columns, vec![vec![text(made.take())]])?;
+            Ok(Execution::ready(columns, CREATED, batches))
         }
+        TokenStatement::Drop {
+            name,
+            role: of,
+            if_exists,
+        } => {
+            let (name, role, if_exists) = (name::fold(name)?, role(of)?, *if_exists);
+            let task = move |ddl, mut stop| async move {
+                let stop = &mut stop;
+                access_token::drop_token(&ddl, &name, &role, if_exists, stop).await
+            };
+            session.change_schema("DROP TOKEN", deadline, task).await
+        }
+        TokenStatement::Show => show_tokens(session),
     }
+}
 
-    /// The tokens of all roles for a superuser, for others their own.
-    fn show_tokens(&self) -> Result<Execution> {
-        let catalog = self.catalog();
-        let own = catalog.role(&self.info.user);
-        let sees_all = own.is_some_and(|own| own.has(Right::Superuser));
-        let is_seen = |role: &Arc<Role>| sees_all || *role.name == *self.info.user;
-        let mut values = Vec::new();
-        for role in catalog.all_roles().into_iter().filter(is_seen) {
-            values.extend(role.tokens.iter().map(|token| {
-                vec![
-                    text(token.name.clone()),
-                    text(&*role.name),
-                    Value::TimestampTz(token.created),
-                    Value::TimestampTz(token.valid_until),
-                ]
-            }));
-        }
-        let columns = shown_columns();
-        let batches = rows(&columns, values)?;
-        Ok(Execution::ready(columns, Tag::Plain("SHOW"), batches))
+/// The tokens of all roles for a superuser, for others their own.
+fn show_tokens(session: &Session) -> Result<Execution> {
+    let catalog = session.catalog();
+    let own = catalog.role(&session.info.user);
+    let sees_all = own.is_some_and(|own| own.has(Right::Superuser));
+    let is_seen = |role: &Arc<Role>| sees_all || *role.name == *session.info.user;
+    let mut values = Vec::new();
+    for role in catalog.all_roles().into_iter().filter(is_seen) {
+        values.extend(role.tokens.iter().map(|token| {
+            vec![
+                text(token.name.clone()),
+                text(&*role.name),
+                Value::TimestampTz(token.created),
+                Value::TimestampTz(token.valid_until),
+            ]
+        }));
     }
+    let columns = shown_columns();
+    let batches = rows(&columns, values)?;
+    Ok(Execution::ready(columns, Tag::Plain("SHOW"), batches))
 }

@@ -38,59 +38,65 @@ pub(super) fn backup_columns() -> Arc<[ResultColumn]> {
     ])
 }
 
-impl Session {
-    /// Runs `BACKUP TO`.
-    pub(super) async fn backup(&self, directory: &str, deadline: &Deadline) -> Result<Execution> {
-        let report = deadline
-            .guard(self.make_backup(directory, deadline))
-            .await??;
-        let (until, copied_bytes) = (report.until.0, report.copied_bytes);
-        tracing::info!(directory, until, copied_bytes, "a backup is complete");
-        let moment = |ts: CommitTs| Value::TimestampTz(ts.unix_ms() as i64 * 1000);
-        let values = vec![
-            Value::Int8(report.until.0 as i64),
-            moment(report.until),
-            moment(report.since),
-            Value::Int8(report.copied_bytes as i64),
-            Value::Int8(report.bytes as i64),
-        ];
-        let columns = backup_columns();
-        let batches = rows(&columns, vec![values])?;
-        Ok(Execution::ready(columns, Tag::Plain("BACKUP"), batches))
-    }
+/// Runs `BACKUP TO`.
+pub(super) async fn backup(
+    session: &Session,
+    directory: &str,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    let report = deadline
+        .guard(make_backup(session, directory, deadline))
+        .await??;
+    let (until, copied_bytes) = (report.until.0, report.copied_bytes);
+    tracing::info!(directory, until, copied_bytes, "a backup is complete");
+    let moment = |ts: CommitTs| Value::TimestampTz(ts.unix_ms() as i64 * 1000);
+    let values = vec![
+        Value::Int8(report.until.0 as i64),
+        moment(report.until),
+        moment(report.since),
+        Value::Int8(report.copied_bytes as i64),
+        Value::Int8(report.bytes as i64),
+    ];
+    let columns = backup_columns();
+    let batches = rows(&columns, vec![values])?;
+    Ok(Execution::ready(columns, Tag::Plain("BACKUP"), batches))
+}
 
-    async fn make_backup(&self, directory: &str, deadline: &Deadline) -> Result<BackupReport> {
-        let node = self.worker.node.clone();
-        if node.backups.get().is_none() {
-            return Err(Failure::unsupported("a backup of this node"));
-        }
-        let wanted = Wanted(Arc::default());
-        let (target, cancelled) = (PathBuf::from(directory), wanted.0.clone());
-        let begin = move || {
-            let backups = node.backups.get().expect("it was there before");
-            backups.begin(&target, cancelled)
-        };
-        let mut backup = aside(begin).await??;
-        if backup.needs_checkpoint() {
-            self.ask_all(deadline, |_| Op::Checkpoint).await?;
-            backup = changed(backup, |backup| backup.take_checkpoint()).await?;
-        }
-        // Not before the checkpoints are taken: none of them may hold a later commit.
-        let until = self.worker.node.clock.now();
-        self.ask_all(deadline, |_| Op::WaitLogged { until }).await?;
-        aside(move || backup.copy(until)).await?
+async fn make_backup(
+    session: &Session,
+    directory: &str,
+    deadline: &Deadline,
+) -> Result<BackupReport> {
+    let node = session.worker.node.clone();
+    if node.backups.get().is_none() {
+        return Err(Failure::unsupported("a backup of this node"));
     }
+    let wanted = Wanted(Arc::default());
+    let (target, cancelled) = (PathBuf::from(directory), wanted.0.clone());
+    let begin = move || {
+        let backups = node.backups.get().expect("it was there before");
+        backups.begin(&target, cancelled)
+    };
+    let mut backup = aside(begin).await??;
+    if backup.needs_checkpoint() {
+        ask_all(session, deadline, |_| Op::Checkpoint).await?;
+        backup = changed(backup, |backup| backup.take_checkpoint()).await?;
+    }
+    // Not before the checkpoints are taken: none of them may hold a later commit.
+    let until = session.worker.node.clock.now();
+    ask_all(session, deadline, |_| Op::WaitLogged { until }).await?;
+    aside(move || backup.copy(until)).await?
+}
 
-    pub(super) async fn ask_all(
-        &self,
-        deadline: &Deadline,
-        op: impl FnMut(nodedb_types::CoreId) -> Op,
-    ) -> Result<()> {
-        let (statement, _guard) = self.statement_context([].into(), deadline).snapshot();
-        let dispatcher = &self.worker.dispatcher;
-        let readers = dispatcher.broadcast(&statement, op).await;
-        dispatcher.all_done(readers).await
-    }
+pub(super) async fn ask_all(
+    session: &Session,
+    deadline: &Deadline,
+    op: impl FnMut(nodedb_types::CoreId) -> Op,
+) -> Result<()> {
+    let (statement, _guard) = session.statement_context([].into(), deadline).snapshot();
+    let dispatcher = &session.worker.dispatcher;
+    let readers = dispatcher.broadcast(&statement, op).await;
+    dispatcher.all_done(readers).await
 }
 
 /// Does one step of a backup, which comes back.

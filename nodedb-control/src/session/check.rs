@@ -111,117 +111,105 @@ fn problem(of: &str, problem: String) -> Vec<Value> {
     ]
 }
 
-impl Session {
-    pub(super) async fn check(
-        &self,
-        collection: &ast::ObjectName,
-        deadline: &Deadline,
-    ) -> Result<Execution> {
-        let (catalog, mut batches) = (self.catalog(), Vec::new());
-        let table = catalog.require(&catalog.relation(collection)?)?;
-        for table in std::iter::once(table).chain(catalog.descendants(table)) {
-            batches.extend(self.problems_of(&catalog, table, deadline).await?);
+pub(super) async fn check(
+    session: &Session,
+    collection: &ast::ObjectName,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    let (catalog, mut batches) = (session.catalog(), Vec::new());
+    let table = catalog.require(&catalog.relation(collection)?)?;
+    for table in std::iter::once(table).chain(catalog.descendants(table)) {
+        batches.extend(problems_of(session, &catalog, table, deadline).await?);
+    }
+    Ok(Execution::ready(columns(), Tag::Rows("CHECK"), batches))
+}
+
+async fn problems_of(
+    session: &Session,
+    catalog: &crate::catalog::Snapshot,
+    collection: &Arc<Collection>,
+    deadline: &Deadline,
+) -> Result<Vec<RecordBatch>> {
+    let context = session.statement_context([(collection.id, collection.version)].into(), deadline);
+    let (statement, _guard) = context.snapshot();
+    let dispatcher = &session.worker.dispatcher;
+    let findings = async {
+        let readers = dispatcher
+            .broadcast(&statement, |_| Op::Check {
+                collection: collection.id,
+            })
+            .await;
+        let parts = readers.into_iter().map(|r| dispatcher.batches(r));
+        futures::future::join_all(parts).await
+    };
+    let parts = deadline.guard(findings).await?;
+    let parts: Result<Vec<_>> = parts.into_iter().collect();
+    let mut batches: Vec<RecordBatch> = parts?.into_iter().flatten().collect();
+    let mut problems = Vec::new();
+    for index in catalog.indexes_of(collection.id) {
+        if catalog.is_invalid_on_history(index) {
+            let what = "the index is invalid on the history until REINDEX";
+            problems.push(problem(&index.name, what.to_owned()));
         }
-        Ok(Execution::ready(columns(), Tag::Rows("CHECK"), batches))
+        let compared = check_entries(&context, &statement, collection, index);
+        problems.extend(deadline.guard(compared).await??);
     }
+    let mut reader = session.statement_context([].into(), deadline);
+    let alone = || {
+        Transaction::new(&session.worker, Isolation::ReadCommitted).command(context.lock_timeouts)
+    };
+    reader.command.get_or_insert_with(alone);
+    let violated = Box::pin(violated_constraints(&reader, catalog, collection));
+    problems.extend(deadline.guard(violated).await??);
+    batches.extend(utility::rows(&columns(), problems)?);
+    Ok(batches)
+}
 
-    async fn problems_of(
-        &self,
-        catalog: &crate::catalog::Snapshot,
-        collection: &Arc<Collection>,
-        deadline: &Deadline,
-    ) -> Result<Vec<RecordBatch>> {
-        let context =
-            self.statement_context([(collection.id, collection.version)].into(), deadline);
-        let (statement, _guard) = context.snapshot();
-        let dispatcher = &self.worker.dispatcher;
-        let findings = async {
-            let readers = dispatcher
-                .broadcast(&statement, |_| Op::Check {
-                    collection: collection.id,
-                })
-                .await;
-            let parts = readers.into_iter().map(|r| dispatcher.batches(r));
-            futures::future::join_all(parts).await
-        };
-        let parts = deadline.guard(findings).await?;
-        let parts: Result<Vec<_>> = parts.into_iter().collect();
-        let mut batches: Vec<RecordBatch> = parts?.into_iter().flatten().collect();
-        let mut problems = Vec::new();
-        for index in catalog.indexes_of(collection.id) {
-            if catalog.is_invalid_on_history(index) {
-                let what = "the index is invalid on the history until REINDEX";
-                problems.push(problem(&index.name, what.to_owned()));
-            }
-            let compared = check_entries(&context, &statement, collection, index);
-            problems.extend(deadline.guard(compared).await??);
-        }
-        let mut reader = self.statement_context([].into(), deadline);
-        let alone = || {
-            Transaction::new(&self.worker, Isolation::ReadCommitted).command(context.lock_timeouts)
-        };
-        reader.command.get_or_insert_with(alone);
-        let violated = Box::pin(violated_constraints(&reader, catalog, collection));
-        problems.extend(deadline.guard(violated).await??);
-        batches.extend(utility::rows(&columns(), problems)?);
-        Ok(batches)
-    }
+/// Runs `CHECK CLUSTER`. It returns a row for each table and shard in which a node differs from the leader.
+pub(super) async fn check_cluster(session: &Session, deadline: &Deadline) -> Result<Execution> {
+    session.check_leading("CHECK CLUSTER")?;
+    let cluster = session.worker.node.cluster().ok_or_else(|| {
+        let message = "this node belongs to no cluster";
+        Failure::new(
+            nodedb_types::SqlState::ObjectNotInPrerequisiteState,
+            message,
+        )
+    })?;
+    let differences = deadline.guard(cluster.raft.check()).await??;
+    let catalog = session.catalog();
+    let name = |id: CollectionId| match catalog.collection_by_id(id) {
+        Some(collection) => collection.name.to_string(),
+        None => id.to_string(),
+    };
+    let row = |found: nodedb_bridge::replica::Difference| {
+        vec![
+            Value::Int8(found.node as i64),
+            (found.place).map_or(Value::Null, |(id, _)| Value::Text(name(id))),
+            (found.place).map_or(Value::Null, |(_, shard)| Value::Int4(shard.0.into())),
+            Value::Text(found.problem),
+        ]
+    };
+    let columns = cluster_columns();
+    let batches = utility::rows(&columns, differences.into_iter().map(row).collect())?;
+    Ok(Execution::ready(columns, Tag::Rows("CHECK"), batches))
+}
 
-    /// Fails with 0A000 if this node is a follower. `what` names the command in the message.
-    pub fn check_leading(&self, what: &str) -> Result<()> {
-        match self.worker.node.is_following() {
-            true => Err(Failure::unsupported(format!("{what} on a follower"))
-                .with_hint("Connect without follower_reads.")),
-            false => Ok(()),
-        }
-    }
-
-    /// Runs `CHECK CLUSTER`. It returns a row for each table and shard in which a node differs from the leader.
-    pub(super) async fn check_cluster(&self, deadline: &Deadline) -> Result<Execution> {
-        self.check_leading("CHECK CLUSTER")?;
-        let cluster = self.worker.node.cluster().ok_or_else(|| {
-            let message = "this node belongs to no cluster";
-            Failure::new(
-                nodedb_types::SqlState::ObjectNotInPrerequisiteState,
-                message,
-            )
-        })?;
-        let differences = deadline.guard(cluster.raft.check()).await??;
-        let catalog = self.catalog();
-        let name = |id: CollectionId| match catalog.collection_by_id(id) {
-            Some(collection) => collection.name.to_string(),
-            None => id.to_string(),
-        };
-        let row = |found: nodedb_bridge::replica::Difference| {
-            vec![
-                Value::Int8(found.node as i64),
-                (found.place).map_or(Value::Null, |(id, _)| Value::Text(name(id))),
-                (found.place).map_or(Value::Null, |(_, shard)| Value::Int4(shard.0.into())),
-                Value::Text(found.problem),
-            ]
-        };
-        let columns = cluster_columns();
-        let batches = utility::rows(&columns, differences.into_iter().map(row).collect())?;
-        Ok(Execution::ready(columns, Tag::Rows("CHECK"), batches))
-    }
-
-    /// Runs `CHECK AUDIT`. It returns the number of valid audit rows before the first invalid one, and the hash of the last
-    /// valid row.
-    pub(super) async fn check_audit(&self, deadline: &Deadline) -> Result<Execution> {
-        let checked = async {
-            audit::seal(&self.worker).await?;
-            audit::check(&self.worker).await
-        };
-        let (last, problem) = deadline.guard(checked).await??;
-        let row = vec![
-            Value::Int8(last.number),
-            Value::Bytea(last.hash.to_vec()),
-            problem.map_or(Value::Null, Value::Text),
-        ];
-        let columns = audit_columns();
-        let batches = utility::rows(&columns, vec![row])?;
-        Ok(Execution::ready(columns, Tag::Rows("CHECK"), batches))
-    }
+/// Runs `CHECK AUDIT`. It returns the number of valid audit rows before the first invalid one, and the hash of the last
+/// valid row.
+pub(super) async fn check_audit(session: &Session, deadline: &Deadline) -> Result<Execution> {
+    let checked = async {
+        audit::seal(&session.worker).await?;
+        audit::check(&session.worker).await
+    };
+    let (last, problem) = deadline.guard(checked).await??;
+    let row = vec![
+        Value::Int8(last.number),
+        Value::Bytea(last.hash.to_vec()),
+        problem.map_or(Value::Null, Value::Text),
+    ];
+    let columns = audit_columns();
+    let batches = utility::rows(&columns, vec![row])?;
+    Ok(Execution::ready(columns, Tag::Rows("CHECK"), batches))
 }
 
 /// A problem for each foreign key, valid check, domain and exclusion constraint that a row violates.

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_planner::plan::Plan;
-use nodedb_query::BindContext;
-use nodedb_query::Bound;
+use nodedb_query::{BindContext, Bound};
+use nodedb_sql::build::Sql;
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::cursor::CursorStatement;
 use nodedb_types::limits::SCOPE_FREE_BYTES;
@@ -19,6 +19,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast;
 
 use super::Session;
+use super::execution::Execution;
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::execute::bulk;
@@ -256,6 +257,16 @@ impl Session {
             memory,
         };
         self.bind(parsed.clone(), declared, Some(offloaded))
+    }
+
+    /// Prepares and runs a statement that the server has built from a template. Parameter types are inferred from the
+    /// values.
+    pub async fn run_built(&mut self, statement: &Sql, parameters: &[Value]) -> Result<Execution> {
+        let types: Vec<_> = parameters.iter().map(Value::data_type_hint).collect();
+        let prepared = self
+            .prepare(&Arc::new(statement.statement()?), &types)
+            .await?;
+        self.run(&prepared, &parameters.into()).await
     }
 }
 

@@ -7,7 +7,7 @@
 
 pub mod binary;
 mod columns;
-mod file;
+pub(super) mod file;
 mod large;
 mod merge;
 mod options;

@@ -18,7 +18,8 @@ use nodedb_types::{Failure, Result, Value, budget};
 
 use super::compute::Planner;
 use super::execution::{Execution, Tag};
-use super::{Session, utility, written_again};
+use super::routine::calling;
+use super::{Session, policy_changes, utility, written_again};
 use crate::catalog::snapshot::SessionCatalog;
 use crate::ddl::attempt;
 use crate::ddl::change::DdlContext;
@@ -30,170 +31,176 @@ use crate::node::cancel::Deadline;
 use crate::transaction::{StatementContext, Transaction};
 use crate::write::{self, word};
 
-impl Session {
-    pub(super) async fn explain(
-        &mut self,
-        bound: &Arc<Bound>,
-        options: ExplainOptions,
-        parameters: &Arc<[Value]>,
-        deadline: &Deadline,
-    ) -> Result<Execution> {
-        if !bound.writes_before().is_empty() {
-            return self
-                .explain_parts(bound, options, parameters, deadline)
-                .await;
-        }
-        let (environment, catalog) = self.on_trial(bound);
-        let planner = self.planner(bound, parameters, deadline, None);
-        let shown = planner.plan(&environment).await?;
-        let planned = match planner.plan(&environment).await?.into_relational() {
-            Some(plan) => Some(
-                outline(
-                    &self.planned_context(bound.schema_versions().clone(), deadline),
-                    plan,
-                )
-                .await?,
-            ),
+pub(super) async fn explain(
+    session: &mut Session,
+    bound: &Arc<Bound>,
+    options: ExplainOptions,
+    parameters: &Arc<[Value]>,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    if !bound.writes_before().is_empty() {
+        return explain_parts(session, bound, options, parameters, deadline).await;
+    }
+    let (environment, catalog) = on_trial(session, bound);
+    let planner = session.planner(bound, parameters, deadline, None);
+    let shown = planner.plan(&environment).await?;
+    let planned = match planner.plan(&environment).await?.into_relational() {
+        Some(plan) => Some(
+            outline(
+                &policy_changes::planned_context(
+                    session,
+                    bound.schema_versions().clone(),
+                    deadline,
+                ),
+                plan,
+            )
+            .await?,
+        ),
+        None => None,
+    };
+    let analyzed = match options.analyze {
+        false => None,
+        true => Some(analyze(session, bound, parameters, deadline).await?),
+    };
+    let outline = planned.as_ref().and_then(Reports::outline);
+    let explained = || nodedb_executor::explain(&shown, outline, &catalog, analyzed.as_ref());
+    formatted(budget::scope(explained)?, options, analyzed.as_ref())
+}
+
+/// Runs a statement to measure it.
+async fn analyze(
+    session: &mut Session,
+    bound: &Arc<Bound>,
+    parameters: &Arc<[Value]>,
+    deadline: &Deadline,
+) -> Result<Analyzed> {
+    let (worker, mut environment) = (session.worker.clone(), session.environment());
+    let sequences = session.sequence_calls(bound, false);
+    let mut context =
+        policy_changes::planned_context(session, bound.schema_versions().clone(), deadline);
+    context.sequences.clone_from(&sequences);
+    environment.sequences = sequences.clone().map(|calls| calls as _);
+    let requests = bound.calls_routines().then(|| context.open_channel());
+    let planner = Planner::new(&worker, bound, parameters, deadline, sequences.as_ref());
+    let plan = planner.plan(&environment).await?;
+    if let Plan::Write(write) = &plan {
+        session.check_writable(word(write.command))?;
+    }
+    let again = async || match bound.calls_routines() {
+        true => written_again(planner.plan(&environment).await?),
+        false => written_again(planner.plan_again(&environment).await?),
+    };
+    let (from, work) = (worker.runtime.now_ns(), run(&context, plan, again));
+    let mut analyzed = match requests {
+        Some(requests) => calling::serving(session, requests, deadline, work).await?,
+        None => work.await?,
+    };
+    if bound.hides_rows() {
+        // Which scans have run, and what they have looked at, depends on the hidden rows.
+        analyzed.runs.clear();
+    }
+    analyzed.elapsed_ns = worker.runtime.now_ns() - from;
+    Ok(analyzed)
+}
+
+/// Runs `EXPLAIN ANALYZE` for a statement that calls routines. The statement runs in a transaction, because the
+/// routines need one.
+pub(super) async fn explain_calling(
+    session: &mut Session,
+    bound: &Arc<Bound>,
+    options: ExplainOptions,
+    parameters: &Arc<[Value]>,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    let explain = async |session: &mut Session, _| {
+        let explained = explain(session, bound, options, parameters, deadline).await;
+        // What its routines have written would stay.
+        explained.map_err(Failure::without_retry)
+    };
+    session.in_transaction(deadline, explain).await
+}
+
+/// What a statement is planned in that does not run: its sequences give nothing out.
+fn on_trial(session: &Session, bound: &Arc<Bound>) -> (Environment, SessionCatalog) {
+    let mut environment = session.environment();
+    let trial = session.sequence_calls(bound, true);
+    environment.sequences = trial.map(|calls| calls as _);
+    let catalog = SessionCatalog {
+        snapshot: session.catalog(),
+        settings: session.settings.all(),
+        sessions: session.worker.node.sessions.clone(),
+        files: session.worker.node.files.get().cloned(),
+        who: session.who(),
+    };
+    (environment, catalog)
+}
+
+/// The plans of the writes in a WITH clause, then that of the statement.
+async fn explain_parts(
+    session: &Session,
+    bound: &Arc<Bound>,
+    options: ExplainOptions,
+    parameters: &Arc<[Value]>,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    if options.analyze {
+        let what =
+            "EXPLAIN ANALYZE of a statement whose WITH clause writes or whose subquery locks rows";
+        return Err(Failure::unsupported(what));
+    }
+    let (mut environment, catalog) = on_trial(session, bound);
+    let (mut all, writes) = (Explained::default(), bound.writes_before().len());
+    let planner = session.planner(bound, parameters, deadline, None);
+    for at in 0..=writes {
+        let plan = planner.plan_part(at, &environment).await?;
+        let planned = match plan.into_relational() {
+            Some(plan) => {
+                let context = policy_changes::planned_context(
+                    session,
+                    bound.schema_versions().clone(),
+                    deadline,
+                );
+                Some(outline(&context, plan).await?)
+            }
             None => None,
         };
-        let analyzed = match options.analyze {
-            false => None,
-            true => Some(self.analyze(bound, parameters, deadline).await?),
-        };
         let outline = planned.as_ref().and_then(Reports::outline);
-        let explained = || nodedb_executor::explain(&shown, outline, &catalog, analyzed.as_ref());
-        formatted(budget::scope(explained)?, options, analyzed.as_ref())
-    }
-
-    /// Runs a statement to measure it.
-    async fn analyze(
-        &mut self,
-        bound: &Arc<Bound>,
-        parameters: &Arc<[Value]>,
-        deadline: &Deadline,
-    ) -> Result<Analyzed> {
-        let (worker, mut environment) = (self.worker.clone(), self.environment());
-        let sequences = self.sequence_calls(bound, false);
-        let mut context = self.planned_context(bound.schema_versions().clone(), deadline);
-        context.sequences.clone_from(&sequences);
-        environment.sequences = sequences.clone().map(|calls| calls as _);
-        let requests = bound.calls_routines().then(|| context.open_channel());
-        let planner = Planner::new(&worker, bound, parameters, deadline, sequences.as_ref());
-        let plan = planner.plan(&environment).await?;
-        if let Plan::Write(write) = &plan {
-            self.check_writable(word(write.command))?;
+        let plan = planner.plan_part(at, &environment).await?;
+        let part = budget::scope(|| nodedb_executor::explain(&plan, outline, &catalog, None))?;
+        if at == writes {
+            all.add(part);
+            break;
         }
-        let again = async || match bound.calls_routines() {
-            true => written_again(planner.plan(&environment).await?),
-            false => written_again(planner.plan_again(&environment).await?),
+        let title = match bound.writes_before()[at] {
+            nodedb_planner::plan::Command::Select => format!("Subquery {}", at + 1),
+            _ => format!("Write {} of WITH", at + 1),
         };
-        let (from, work) = (worker.runtime.now_ns(), run(&context, plan, again));
-        let mut analyzed = match requests {
-            Some(requests) => self.serving(requests, deadline, work).await?,
-            None => work.await?,
-        };
-        if bound.hides_rows() {
-            // Which scans have run, and what they have looked at, depends on the hidden rows.
-            analyzed.runs.clear();
-        }
-        analyzed.elapsed_ns = worker.runtime.now_ns() - from;
-        Ok(analyzed)
+        all.add_part("InitPlan", title, part);
+        environment.written.push(bound.written(at, Vec::new())?);
     }
+    formatted(all, options, None)
+}
 
-    /// Runs `EXPLAIN ANALYZE` for a statement that calls routines. The statement runs in a transaction, because the
-    /// routines need one.
-    pub(super) async fn explain_calling(
-        &mut self,
-        bound: &Arc<Bound>,
-        options: ExplainOptions,
-        parameters: &Arc<[Value]>,
-        deadline: &Deadline,
-    ) -> Result<Execution> {
-        let explain = async |session: &mut Session, _| {
-            let explained = session.explain(bound, options, parameters, deadline).await;
-            // What its routines have written would stay.
-            explained.map_err(Failure::without_retry)
-        };
-        self.in_transaction(deadline, explain).await
-    }
+/// Runs `EXPLAIN ALTER TABLE`.
+pub(super) async fn explain_alter(
+    session: &Session,
+    altered: &AlterTable,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    let mut context = session.statement_context([].into(), deadline);
+    let command = match context.command.take() {
+        Some(command) => command,
+        None => Transaction::new(&session.worker, Isolation::ReadCommitted)
+            .command(context.lock_timeouts),
+    };
 
-    /// What a statement is planned in that does not run: its sequences give nothing out.
-    fn on_trial(&self, bound: &Arc<Bound>) -> (Environment, SessionCatalog) {
-        let mut environment = self.environment();
-        let trial = self.sequence_calls(bound, true);
-        environment.sequences = trial.map(|calls| calls as _);
-        let catalog = SessionCatalog {
-            snapshot: self.catalog(),
-            settings: self.settings.all(),
-            sessions: self.worker.node.sessions.clone(),
-            files: self.worker.node.files.get().cloned(),
-            who: self.who(),
-        };
-        (environment, catalog)
-    }
-
-    /// The plans of the writes in a WITH clause, then that of the statement.
-    async fn explain_parts(
-        &self,
-        bound: &Arc<Bound>,
-        options: ExplainOptions,
-        parameters: &Arc<[Value]>,
-        deadline: &Deadline,
-    ) -> Result<Execution> {
-        if options.analyze {
-            let what = "EXPLAIN ANALYZE of a statement whose WITH clause writes or whose subquery locks rows";
-            return Err(Failure::unsupported(what));
-        }
-        let (mut environment, catalog) = self.on_trial(bound);
-        let (mut all, writes) = (Explained::default(), bound.writes_before().len());
-        let planner = self.planner(bound, parameters, deadline, None);
-        for at in 0..=writes {
-            let plan = planner.plan_part(at, &environment).await?;
-            let planned = match plan.into_relational() {
-                Some(plan) => {
-                    let context = self.planned_context(bound.schema_versions().clone(), deadline);
-                    Some(outline(&context, plan).await?)
-                }
-                None => None,
-            };
-            let outline = planned.as_ref().and_then(Reports::outline);
-            let plan = planner.plan_part(at, &environment).await?;
-            let part = budget::scope(|| nodedb_executor::explain(&plan, outline, &catalog, None))?;
-            if at == writes {
-                all.add(part);
-                break;
-            }
-            let title = match bound.writes_before()[at] {
-                nodedb_planner::plan::Command::Select => format!("Subquery {}", at + 1),
-                _ => format!("Write {} of WITH", at + 1),
-            };
-            all.add_part("InitPlan", title, part);
-            environment.written.push(bound.written(at, Vec::new())?);
-        }
-        formatted(all, options, None)
-    }
-
-    /// Runs `EXPLAIN ALTER TABLE`.
-    pub(super) async fn explain_alter(
-        &self,
-        altered: &AlterTable,
-        deadline: &Deadline,
-    ) -> Result<Execution> {
-        let mut context = self.statement_context([].into(), deadline);
-        let command = match context.command.take() {
-            Some(command) => command,
-            None => Transaction::new(&self.worker, Isolation::ReadCommitted)
-                .command(context.lock_timeouts),
-        };
-
-        let name = self.catalog().relation(&altered.name)?;
-        let task = async |ddl: &DdlContext, _: &mut Stop| {
-            ddl.owns(&ddl.catalog().require(&name)?.access, "table", &name)?;
-            preview::preview(ddl, &name, &altered.operations).await
-        };
-        let (_stopper, mut stop) = stop::pair();
-        answer(attempt::run(context, command, &mut stop, task).await?)
-    }
+    let name = session.catalog().relation(&altered.name)?;
+    let task = async |ddl: &DdlContext, _: &mut Stop| {
+        ddl.owns(&ddl.catalog().require(&name)?.access, "table", &name)?;
+        preview::preview(ddl, &name, &altered.operations).await
+    };
+    let (_stopper, mut stop) = stop::pair();
+    answer(attempt::run(context, command, &mut stop, task).await?)
 }
 
 fn formatted(

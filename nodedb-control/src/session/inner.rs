@@ -20,6 +20,7 @@ use super::Session;
 use super::authority::redacted;
 use super::execution::Execution;
 use super::notices::Notices;
+use super::routine::isolated;
 use crate::node::cancel::Deadline;
 use crate::node::plans::{Declared, Kind, Prepared};
 use crate::transaction::Command;
@@ -290,7 +291,7 @@ impl Session {
         if matches!(first_word, Some("DISCARD" | "LISTEN" | "UNLISTEN"))
             || matches!(parsed.statement, Statement::Transaction(Control::Set(_)))
         {
-            self.check_not_isolated(parsed.syntax.tag)?;
+            isolated::check_not_isolated(self, parsed.syntax.tag)?;
         }
         let tag = match (&parsed.statement, &prepared.kind) {
             (Statement::Transaction(Control::Set(_) | Control::SetConstraints { .. }), _) => {

@@ -8,7 +8,7 @@ use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::trigger::Event;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
 
-use super::Session;
+use super::{Session, policy_changes};
 use crate::catalog::{Snapshot, key_value};
 use crate::node::Counters;
 use crate::node::batches::OperationTables;
@@ -60,7 +60,7 @@ impl Session {
         known: Option<&Tables>,
         shapes: impl Fn() -> [Shape; N],
     ) -> Result<Option<Tables>> {
-        self.note_policies();
+        policy_changes::note_policies(self);
         let catalog_version = self.catalog_version();
         if let Some(known) = known.filter(|known| known.catalog_version == catalog_version) {
             return Ok(Some(known.clone()));
@@ -147,7 +147,7 @@ impl Session {
         let [reading, writing] = &tables.denied;
         let is_denied = reading.is_some()
             || writes && (writing.is_some() || self.check_writable(command).is_err());
-        self.note_policies();
+        policy_changes::note_policies(self);
         if is_denied || self.is_in_transaction() || tables.catalog_version != self.catalog_version()
         {
             return None;
@@ -159,7 +159,9 @@ impl Session {
             actor: self.actor(),
             writes,
         };
-        let context = || self.planned_context(tables.schema_versions.clone(), &self.deadline());
+        let context = || {
+            policy_changes::planned_context(self, tables.schema_versions.clone(), &self.deadline())
+        };
         let outcomes = self
             .worker
             .batches
@@ -226,7 +228,13 @@ impl Session {
                 let found = key_operation::look(&context, &tables.on, operations).await;
                 if found.is_err() {
                     let tables = &tables.schema_versions;
-                    Box::pin(self.wait_for_policies(context.policies, tables, &deadline)).await?;
+                    Box::pin(policy_changes::wait_for_policies(
+                        self,
+                        context.policies,
+                        tables,
+                        &deadline,
+                    ))
+                    .await?;
                 }
                 return found;
             }

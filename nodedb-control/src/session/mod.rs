@@ -34,7 +34,6 @@ pub mod access_token;
 mod advisory;
 pub mod authority;
 mod backup;
-mod built;
 mod check;
 pub mod compute;
 mod confined;
@@ -78,8 +77,7 @@ use nodedb_bridge::share::Claimant;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::catalog::{ResultColumn, SessionInfo};
 use nodedb_planner::plan::{self, Plan, WritePlan};
-use nodedb_query::BindContext;
-use nodedb_query::Bound;
+use nodedb_query::{BindContext, Bound};
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::maintenance::Maintenance;
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
@@ -106,6 +104,7 @@ use crate::write::{self, word};
 use authority::redacted;
 use compute::Offloaded;
 use execution::{Execution, Tag};
+use routine::calling;
 use settings::Settings;
 
 pub use self::authority::may_connect;
@@ -451,9 +450,9 @@ impl Session {
             }
             Statement::Maintenance(statement)
                 if let Maintenance::Describe(collection) = &**statement
-                    && self.holds_documents(collection)? =>
+                    && document::holds_documents(self, collection)? =>
             {
-                let bound = bound(&self.fields_of(collection)?)?;
+                let bound = bound(&document::fields_of(self, collection)?)?;
                 let columns = Some(bound.columns().into());
                 prepared(Kind::Bound(bound), Vec::new(), columns)
             }
@@ -468,7 +467,10 @@ impl Session {
         prepared: &Rc<Prepared>,
         parameters: &Arc<[Value]>,
     ) -> Result<Execution> {
-        if self.watches_commits() && matches!(prepared.kind, Kind::Bound(_)) && prepared.writes() {
+        if temporary::watches_commits(self)
+            && matches!(prepared.kind, Kind::Bound(_))
+            && prepared.writes()
+        {
             self.begin_implicit();
             let run = Box::pin(self.run(prepared, parameters)).await;
             match &run {
@@ -492,7 +494,7 @@ impl Session {
                 get,
                 columns,
             })) => {
-                let context = self.planned_context(schema_versions, &deadline);
+                let context = policy_changes::planned_context(self, schema_versions, &deadline);
                 let read = std::pin::pin!(read::row(&context, get));
                 match deadline.guard(read).await.flatten() {
                     Ok(row) => Ok(Execution::row(columns, Tag::Rows("SELECT"), row)),
@@ -573,14 +575,23 @@ impl Session {
                     return Box::pin(self.run_utility(&prepared, parameters, deadline)).await;
                 }
                 Kind::Explain { bound, options } if options.analyze && bound.calls_routines() => {
-                    Box::pin(self.explain_calling(bound, *options, parameters, &deadline)).await
+                    Box::pin(explain::explain_calling(
+                        self, bound, *options, parameters, &deadline,
+                    ))
+                    .await
                 }
                 Kind::Explain { bound, options } => {
-                    Box::pin(self.explain(bound, *options, parameters, &deadline)).await
+                    Box::pin(explain::explain(
+                        self, bound, *options, parameters, &deadline,
+                    ))
+                    .await
                 }
                 Kind::Bound(bound) if bound.calls_routines() => {
                     let columns = prepared.columns.clone();
-                    Box::pin(self.run_calling(bound, columns, parameters, &deadline)).await
+                    Box::pin(calling::run_calling(
+                        self, bound, columns, parameters, &deadline,
+                    ))
+                    .await
                 }
                 Kind::Bound(bound) => {
                     let columns = prepared.columns.clone();
@@ -606,7 +617,10 @@ impl Session {
                     let has_waited = match &prepared.kind {
                         Kind::Bound(bound) | Kind::Explain { bound, .. } => {
                             let tables = bound.schema_versions();
-                            Box::pin(self.wait_for_policies(policies, tables, &deadline)).await?
+                            Box::pin(policy_changes::wait_for_policies(
+                                self, policies, tables, &deadline,
+                            ))
+                            .await?
                         }
                         Kind::Utility => false,
                     };
@@ -631,7 +645,7 @@ impl Session {
 
     /// Whether a statement was prepared for the present catalog and what it knows of the session's settings.
     fn is_current(&self, prepared: &Prepared) -> bool {
-        self.note_policies();
+        policy_changes::note_policies(self);
         let shows_settings = match &prepared.kind {
             Kind::Bound(bound) | Kind::Explain { bound, .. } => bound.is_of_session(),
             Kind::Utility => false,
@@ -691,8 +705,9 @@ impl Session {
         }
         let writes = bound.writes_before();
         if !writes.is_empty() {
-            let run =
-                self.run_writable_cte(bound, &writes, columns, parameters, deadline, sequences);
+            let run = writable_cte::run_writable_cte(
+                self, bound, &writes, columns, parameters, deadline, sequences,
+            );
             return Box::pin(run).await;
         }
         let mut environment = self.environment();
@@ -702,11 +717,12 @@ impl Session {
         let planner = self.planner(bound, parameters, deadline, sequences.as_ref());
         let plan = planner.plan(&environment).await?;
         let again = async || planner.plan_again(&environment).await;
-        let mut context = self.planned_context(bound.schema_versions().clone(), deadline);
+        let mut context =
+            policy_changes::planned_context(self, bound.schema_versions().clone(), deadline);
         context.sequences.clone_from(&sequences);
         context.catalog_version = catalog_version;
         if let Some(calls) = sequences.as_ref().filter(|_| bound.takes_locks()) {
-            let run = self.run_locking(context, plan, again, columns, calls);
+            let run = advisory::run_locking(self, context, plan, again, columns, calls);
             return Box::pin(run).await;
         }
         match plan {

@@ -19,8 +19,9 @@ use nodedb_types::access::ObjectKind;
 use nodedb_types::{Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
-use super::Session;
 use super::execution::{Execution, Tag};
+use super::routine::calling;
+use super::{Session, temporary};
 use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::stop::{self, Stop};
 use crate::ddl::table::{create, materialized, rewrite};
@@ -72,7 +73,7 @@ impl Session {
             let mut context = session.statement_context([].into(), deadline);
             let requests = context.open_channel();
             let change = session.schema_change(context, tag, task);
-            session.serving(requests, deadline, change).await
+            calling::serving(session, requests, deadline, change).await
         };
         self.in_transaction(deadline, run).await
     }
@@ -182,7 +183,7 @@ impl Session {
         deadline: &Deadline,
     ) -> Result<Execution> {
         let tag = prepared.parsed.syntax.tag;
-        let mut statement = self.with_temporary_name(statement.clone())?;
+        let mut statement = temporary::with_temporary_name(self, statement.clone())?;
         self.check_stored_setting(&mut statement)?;
         let acts_at_commit =
             matches!(&statement, SchemaStatement::CreateTable(table) if table.at_commit.is_some());
@@ -244,7 +245,7 @@ impl Session {
                 .push(Failure::new(SqlState::SuccessfulCompletion, message));
         }
         if acts_at_commit {
-            self.begin_at_commit().await?;
+            temporary::begin_at_commit(self).await?;
         }
         Ok(done)
     }

@@ -14,65 +14,63 @@ use crate::node::plans::Prepared;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::setting::SetConfig;
 
-impl Session {
-    pub(super) async fn set_config(
-        &mut self,
-        prepared: &Prepared,
-        set: &SetConfig,
-        parameters: &Arc<[Value]>,
-        deadline: &Deadline,
-    ) -> Result<Execution> {
-        let shape = nodedb_sql::build::cache_key(&set.arguments);
-        let query = Parsed::new(&shape, Statement::Sql(Box::new(set.arguments.clone())));
-        let query = self.prepare_part(&Arc::new(query), prepared).await?;
-        let given = Box::pin(self.run_counted(&query, parameters, deadline.clone()));
-        let given = given.await?.collect().await?;
-        let given = given.first().filter(|row| row.num_rows() == 1);
-        let given = given.ok_or_else(|| Failure::internal("arguments without a row"))?;
-        let types = [DataType::Text(None), DataType::Text(None), DataType::Bool];
-        let before = self.settings.clone();
-        let changed = self.set_all(set, given, &types);
-        if changed.is_err() {
-            self.settings.go_back_to(before);
-        }
-        self.settings_changed();
-        self.warn_of_incomplete_dump();
-        let columns = set_config_columns(set);
-        let batches = rows(&columns, vec![changed?])?;
-        Ok(Execution::ready(columns, Tag::Rows("SELECT"), batches))
+pub(super) async fn set_config(
+    session: &mut Session,
+    prepared: &Prepared,
+    set: &SetConfig,
+    parameters: &Arc<[Value]>,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    let shape = nodedb_sql::build::cache_key(&set.arguments);
+    let query = Parsed::new(&shape, Statement::Sql(Box::new(set.arguments.clone())));
+    let query = session.prepare_part(&Arc::new(query), prepared).await?;
+    let given = Box::pin(session.run_counted(&query, parameters, deadline.clone()));
+    let given = given.await?.collect().await?;
+    let given = given.first().filter(|row| row.num_rows() == 1);
+    let given = given.ok_or_else(|| Failure::internal("arguments without a row"))?;
+    let types = [DataType::Text(None), DataType::Text(None), DataType::Bool];
+    let before = session.settings.clone();
+    let changed = set_all(session, set, given, &types);
+    if changed.is_err() {
+        session.settings.go_back_to(before);
     }
+    session.settings_changed();
+    session.warn_of_incomplete_dump();
+    let columns = set_config_columns(set);
+    let batches = rows(&columns, vec![changed?])?;
+    Ok(Execution::ready(columns, Tag::Rows("SELECT"), batches))
+}
 
-    /// Gives the values that were read, then the new ones.
-    fn set_all(
-        &mut self,
-        set: &SetConfig,
-        given: &RecordBatch,
-        types: &[DataType],
-    ) -> Result<Vec<Value>> {
-        let mut shown = Vec::with_capacity(set.names.len());
-        for read in 0..set.reads {
-            shown.push(value_at(given.column(read), 0, &DataType::Text(None))?);
-        }
-        for call in 0..set.names.len() - set.reads {
-            let first = set.reads + 3 * call;
-            let value = |at: usize| value_at(given.column(first + at), 0, &types[at]);
-            let (Value::Text(name), value, is_local) = (value(0)?, value(1)?, value(2)?) else {
-                let message = "SET requires parameter name";
-                return Err(Failure::new(SqlState::NullValueNotAllowed, message));
-            };
-            let is_local = is_local == Value::Bool(true);
-            if !is_local {
-                self.set_for_good(&name);
-            } else if !self.set_local(&name)? {
-                shown.push(value);
-                continue;
-            }
-            match &value {
-                Value::Text(value) => self.set_setting(&name, value)?,
-                _ => self.reset_setting(&name)?,
-            }
-            shown.push(Value::Text(self.settings.get(&name)?));
-        }
-        Ok(shown)
+/// Gives the values that were read, then the new ones.
+fn set_all(
+    session: &mut Session,
+    set: &SetConfig,
+    given: &RecordBatch,
+    types: &[DataType],
+) -> Result<Vec<Value>> {
+    let mut shown = Vec::with_capacity(set.names.len());
+    for read in 0..set.reads {
+        shown.push(value_at(given.column(read), 0, &DataType::Text(None))?);
     }
+    for call in 0..set.names.len() - set.reads {
+        let first = set.reads + 3 * call;
+        let value = |at: usize| value_at(given.column(first + at), 0, &types[at]);
+        let (Value::Text(name), value, is_local) = (value(0)?, value(1)?, value(2)?) else {
+            let message = "SET requires parameter name";
+            return Err(Failure::new(SqlState::NullValueNotAllowed, message));
+        };
+        let is_local = is_local == Value::Bool(true);
+        if !is_local {
+            session.set_for_good(&name);
+        } else if !session.set_local(&name)? {
+            shown.push(value);
+            continue;
+        }
+        match &value {
+            Value::Text(value) => session.set_setting(&name, value)?,
+            _ => session.reset_setting(&name)?,
+        }
+        shown.push(Value::Text(session.settings.get(&name)?));
+    }
+    Ok(shown)
 }

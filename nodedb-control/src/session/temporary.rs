@@ -17,6 +17,7 @@ use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 
 use super::Session;
+use super::routine::isolated;
 use crate::catalog::dependency::{Address, contents};
 use crate::ddl::change::DdlContext;
 use crate::ddl::stop::{self, Stop};
@@ -49,132 +50,129 @@ fn own(name: &ObjectName) -> Result<ObjectName> {
     Ok(ObjectName(parts.to_vec()))
 }
 
-impl Session {
-    /// If the statement creates a temporary table, view or sequence, qualifies the new name with the session's temporary
-    /// schema.
-    pub(super) fn with_temporary_name(
-        &mut self,
-        mut statement: SchemaStatement,
-    ) -> Result<SchemaStatement> {
-        let name = match &mut statement {
-            SchemaStatement::CreateTable(table) if table.is_temporary => &mut table.name,
-            SchemaStatement::CreateView(view) if view.is_temporary => &mut view.name,
-            SchemaStatement::Sequence(SequenceStatement {
-                name,
-                action:
-                    Action::Create {
-                        is_temporary: true, ..
-                    },
-                ..
-            }) => name,
-            _ => return Ok(statement),
-        };
-        *name = own(name)?;
-        self.begin_temporary()?;
-        Ok(statement)
-    }
+/// If the statement creates a temporary table, view or sequence, qualifies the new name with the session's temporary
+/// schema.
+pub(super) fn with_temporary_name(
+    session: &mut Session,
+    mut statement: SchemaStatement,
+) -> Result<SchemaStatement> {
+    let name = match &mut statement {
+        SchemaStatement::CreateTable(table) if table.is_temporary => &mut table.name,
+        SchemaStatement::CreateView(view) if view.is_temporary => &mut view.name,
+        SchemaStatement::Sequence(SequenceStatement {
+            name,
+            action: Action::Create {
+                is_temporary: true, ..
+            },
+            ..
+        }) => name,
+        _ => return Ok(statement),
+    };
+    *name = own(name)?;
+    begin_temporary(session)?;
+    Ok(statement)
+}
 
-    pub(super) fn begin_temporary(&mut self) -> Result<()> {
-        self.check_not_isolated("a temporary object")?;
-        if self.info.path.temporary.is_none() {
-            self.look_up_in(Some(temporary_schema(self.registered.id.0)));
-        }
-        Ok(())
+pub(super) fn begin_temporary(session: &mut Session) -> Result<()> {
+    isolated::check_not_isolated(session, "a temporary object")?;
+    if session.info.path.temporary.is_none() {
+        session.look_up_in(Some(temporary_schema(session.registered.id.0)));
     }
+    Ok(())
+}
 
-    /// Makes every later commit of the session run `ON COMMIT` actions. Call it after creating a table with such an action.
-    /// Outside of a transaction, the actions also run immediately.
-    pub(super) async fn begin_at_commit(&mut self) -> Result<()> {
-        self.at_commit = true;
-        if !self.is_in_transaction() {
-            self.begin_implicit();
-            self.end_implicit().await?;
-        }
-        Ok(())
+/// Makes every later commit of the session run `ON COMMIT` actions. Call it after creating a table with such an action.
+/// Outside of a transaction, the actions also run immediately.
+pub(super) async fn begin_at_commit(session: &mut Session) -> Result<()> {
+    session.at_commit = true;
+    if !session.is_in_transaction() {
+        session.begin_implicit();
+        session.end_implicit().await?;
     }
+    Ok(())
+}
 
-    /// Whether the next autocommit write must be wrapped in a transaction, so that [`Session::before_commit`] runs the `ON
-    /// COMMIT` actions.
-    pub(super) fn watches_commits(&self) -> bool {
-        self.at_commit && !self.is_in_transaction()
+/// Whether the next autocommit write must be wrapped in a transaction, so that [`Session::before_commit`] runs the `ON
+/// COMMIT` actions.
+pub(super) fn watches_commits(session: &Session) -> bool {
+    session.at_commit && !session.is_in_transaction()
+}
+
+/// Runs the `ON COMMIT` actions of temporary tables, in the transaction that is about to commit.
+pub(super) async fn before_commit(session: &mut Session, deadline: &Deadline) -> Result<()> {
+    let catalog = session.catalog();
+    let own = session.info.path.temporary.as_deref();
+    let with = |what: AtCommit| -> Vec<RelationName> {
+        let all = catalog.all_collections();
+        let all = all.filter(|c| c.at_commit == what && Some(c.name.schema()) == own);
+        all.map(|c| c.name.clone()).collect()
+    };
+    let (emptied, dropped) = (with(AtCommit::LosesRows), with(AtCommit::Goes));
+    let context = session.statement_context([].into(), deadline);
+    let Some(command) = context.command.clone() else {
+        return Ok(());
+    };
+    let (_stopper, mut stop) = stop::pair();
+    let is_referred = |name: &RelationName| {
+        let id = catalog.collection(name).map(|c| c.id);
+        id.is_some_and(|id| catalog.references_to(id).next().is_some())
+    };
+    // Tables that refer to each other lose their rows together.
+    let together = emptied.iter().any(is_referred);
+    for name in emptied.iter().filter(|_| !together) {
+        let delete = sql!("DELETE FROM {}", Sql::relation(name));
+        RunAs::role_of(&context)
+            .with_table(name)
+            .write(&context, &delete, Vec::new(), &mut WholeStatement)
+            .await?;
     }
+    if !together && dropped.is_empty() {
+        return Ok(());
+    }
+    let dropped: Vec<Address> = dropped.into_iter().map(Address::Table).collect();
+    let task = async |ddl: &DdlContext, stop: &mut Stop| {
+        if together {
+            rewrite::truncate(ddl, emptied.clone(), false, false, stop).await?;
+        }
+        cascade::drop_all(ddl, &dropped, true, stop).await.map(drop)
+    };
+    attempt::run(context, command, &mut stop, task).await
+}
 
-    /// Runs the `ON COMMIT` actions of temporary tables, in the transaction that is about to commit.
-    pub(super) async fn before_commit(&mut self, deadline: &Deadline) -> Result<()> {
-        let catalog = self.catalog();
-        let own = self.info.path.temporary.as_deref();
-        let with = |what: AtCommit| -> Vec<RelationName> {
-            let all = catalog.all_collections();
-            let all = all.filter(|c| c.at_commit == what && Some(c.name.schema()) == own);
-            all.map(|c| c.name.clone()).collect()
-        };
-        let (emptied, dropped) = (with(AtCommit::LosesRows), with(AtCommit::Goes));
-        let context = self.statement_context([].into(), deadline);
-        let Some(command) = context.command.clone() else {
-            return Ok(());
-        };
-        let (_stopper, mut stop) = stop::pair();
-        let is_referred = |name: &RelationName| {
-            let id = catalog.collection(name).map(|c| c.id);
-            id.is_some_and(|id| catalog.references_to(id).next().is_some())
-        };
-        // Tables that refer to each other lose their rows together.
-        let together = emptied.iter().any(is_referred);
-        for name in emptied.iter().filter(|_| !together) {
-            let delete = sql!("DELETE FROM {}", Sql::relation(name));
-            RunAs::role_of(&context)
-                .with_table(name)
-                .write(&context, &delete, Vec::new(), &mut WholeStatement)
-                .await?;
-        }
-        if !together && dropped.is_empty() {
-            return Ok(());
-        }
-        let dropped: Vec<Address> = dropped.into_iter().map(Address::Table).collect();
+/// Returns a future that drops all temporary objects of the session. `None` if the session never created any.
+pub(super) fn clear_temporary(session: &mut Session) -> Option<impl Future<Output = ()> + use<>> {
+    let schema = session.info.path.temporary.clone()?;
+    session.at_commit = false;
+    let deadline = Deadline {
+        cancel: Arc::new(Cancel::default()),
+        deadline_ns: None,
+        runtime: session.worker.runtime.clone(),
+        pool: None,
+        trace: None,
+    };
+    let mut context = session.statement_context([].into(), &deadline);
+    (context.command, context.lock_timeouts) = (None, LockTimeouts::default());
+    Some(async move {
+        let transaction = Transaction::new(&context.worker, Isolation::ReadCommitted);
+        let (command, (_stopper, mut stop)) =
+            (transaction.command(context.lock_timeouts), stop::pair());
         let task = async |ddl: &DdlContext, stop: &mut Stop| {
-            if together {
-                rewrite::truncate(ddl, emptied.clone(), false, false, stop).await?;
-            }
-            cascade::drop_all(ddl, &dropped, true, stop).await.map(drop)
+            cascade::drop_all(ddl, &contents(&ddl.catalog(), &schema), true, stop).await
         };
-        attempt::run(context, command, &mut stop, task).await
-    }
-
-    /// Returns a future that drops all temporary objects of the session. `None` if the session never created any.
-    pub(super) fn clear_temporary(&mut self) -> Option<impl Future<Output = ()> + use<>> {
-        let schema = self.info.path.temporary.clone()?;
-        self.at_commit = false;
-        let deadline = Deadline {
-            cancel: Arc::new(Cancel::default()),
-            deadline_ns: None,
-            runtime: self.worker.runtime.clone(),
-            pool: None,
-            trace: None,
+        let cleared = match attempt::run(context.clone(), command, &mut stop, task).await {
+            Ok(_) => transaction.commit(&context).await,
+            Err(failure) => Err(failure),
         };
-        let mut context = self.statement_context([].into(), &deadline);
-        (context.command, context.lock_timeouts) = (None, LockTimeouts::default());
-        Some(async move {
-            let transaction = Transaction::new(&context.worker, Isolation::ReadCommitted);
-            let (command, (_stopper, mut stop)) =
-                (transaction.command(context.lock_timeouts), stop::pair());
-            let task = async |ddl: &DdlContext, stop: &mut Stop| {
-                cascade::drop_all(ddl, &contents(&ddl.catalog(), &schema), true, stop).await
-            };
-            let cleared = match attempt::run(context.clone(), command, &mut stop, task).await {
-                Ok(_) => transaction.commit(&context).await,
-                Err(failure) => Err(failure),
-            };
-            // What is left then goes with the next start.
-            if cleared.is_err() {
-                transaction.roll_back().await;
-            }
-        })
-    }
+        // What is left then goes with the next start.
+        if cleared.is_err() {
+            transaction.roll_back().await;
+        }
+    })
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        if let Some(cleared) = self.clear_temporary() {
+        if let Some(cleared) = clear_temporary(self) {
             self.worker.runtime.spawn(Box::pin(cleared));
         }
     }

@@ -14,10 +14,10 @@ use nodedb_sql::statement::transaction::{Control, Isolation, Modes};
 use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
-use super::Session;
 use super::authority::redacted;
 use super::execution::{Execution, Tag};
 use super::settings::{Settings, check_settings_bytes};
+use super::{Session, temporary};
 use crate::ddl::table::partition::inherit::with_those_of_partitions;
 use crate::node::activity::Protocol;
 use crate::node::cancel::Deadline;
@@ -317,7 +317,7 @@ impl Session {
         }
         // After the triggers, which may read and create temporary tables.
         if self.at_commit
-            && let Err(failure) = Box::pin(self.before_commit(deadline)).await
+            && let Err(failure) = Box::pin(temporary::before_commit(self, deadline)).await
         {
             self.roll_back().await;
             return Err(failure);
@@ -730,6 +730,15 @@ impl Session {
         self.block.is_deferrable = modes.is_deferrable.unwrap_or(self.block.is_deferrable);
         self.show_modes();
         Ok(())
+    }
+
+    /// Fails with 0A000 if this node is a follower. `what` names the command in the message.
+    pub fn check_leading(&self, what: &str) -> Result<()> {
+        match self.worker.node.is_following() {
+            true => Err(Failure::unsupported(format!("{what} on a follower"))
+                .with_hint("Connect without follower_reads.")),
+            false => Ok(()),
+        }
     }
 }
 

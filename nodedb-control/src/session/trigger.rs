@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use nodedb_planner::plan::Command;
 use nodedb_planner::plan::trigger::Triggers;
-use nodedb_query::BindContext;
-use nodedb_query::Bound;
+use nodedb_query::{BindContext, Bound};
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_types::trigger::{Event, Timing};
 use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::Session;
 use super::execution::Execution;
+use super::routine::calling;
 use super::routine::isolated::Isolated;
 use crate::ddl::change::{DdlContext, Outcome};
 use crate::ddl::statement;
@@ -113,7 +113,7 @@ impl Session {
             }
             Ok(())
         };
-        self.serving(requests, deadline, work).await
+        calling::serving(self, requests, deadline, work).await
     }
 
     /// Writes the encoded rows of a `COPY` as one `INSERT`, so that triggers fire. Returns the number of rows that the
@@ -136,7 +136,7 @@ impl Session {
                 Ok(plan)
             };
             let work = async { crate::write::write(&context, plan().await?, plan).await };
-            session.serving(requests, &begun.deadline, work).await
+            calling::serving(session, requests, &begun.deadline, work).await
         };
         Ok(self.in_transaction(&begun.deadline, run).await?.affected)
     }
@@ -148,7 +148,8 @@ impl Session {
             return Ok(());
         };
         let requests = context.open_channel();
-        self.serving(
+        calling::serving(
+            self,
             requests,
             deadline,
             deferred::run_due(&context, &command, is_commit),

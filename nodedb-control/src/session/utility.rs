@@ -16,9 +16,13 @@ use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
+use super::copy::file;
 use super::execution::{Execution, Tag};
+use super::routine::definition;
 use super::settings::Settings;
-use super::{Session, access_token, backup, check, services};
+use super::{
+    Session, access_token, backup, check, explain, plpgsql, services, set_config, temporary,
+};
 use crate::catalog::consumer::shown;
 use crate::catalog::stream::list;
 use crate::catalog::system::COUNTERS;
@@ -183,13 +187,13 @@ impl Session {
                 Box::pin(self.run_schema_change(statement, (prepared, parameters), &deadline)).await
             }
             Statement::Routine(statement) => {
-                Box::pin(self.change_routine(statement, tag, &deadline)).await
+                Box::pin(definition::change_routine(self, statement, tag, &deadline)).await
             }
             Statement::ExplainAlter(altered) => {
-                Box::pin(self.explain_alter(altered, &deadline)).await
+                Box::pin(explain::explain_alter(self, altered, &deadline)).await
             }
             Statement::Live(_) => Err(live_refused()),
-            Statement::Do(block) => Box::pin(self.run_do(block, &deadline)).await,
+            Statement::Do(block) => Box::pin(plpgsql::run_do(self, block, &deadline)).await,
             Statement::Lock(lock) => Box::pin(self.lock_tables(lock, &deadline)).await,
             Statement::Notification(statement) => {
                 self.check_leading(tag)?;
@@ -206,7 +210,7 @@ impl Session {
                 Err(Failure::internal("a query was not bound"))
             }
             Statement::AccessToken(token) => {
-                Box::pin(self.run_token_statement(token, &deadline)).await
+                Box::pin(access_token::run_token_statement(self, token, &deadline)).await
             }
             Statement::Cursor(cursor) => {
                 Box::pin(self.run_cursor(prepared, cursor, parameters, &deadline)).await
@@ -215,7 +219,10 @@ impl Session {
                 Box::pin(self.run_prepared(&parsed.text, statement, &deadline)).await
             }
             Statement::SetConfig(set) => {
-                Box::pin(self.set_config(prepared, set, parameters, &deadline)).await
+                Box::pin(set_config::set_config(
+                    self, prepared, set, parameters, &deadline,
+                ))
+                .await
             }
             Statement::Consumer(_) | Statement::Publish(_) | Statement::ReadStream(_) => {
                 let services = services::registered()?;
@@ -224,7 +231,14 @@ impl Session {
             // Listeners that can receive rows begin it themselves.
             Statement::CopyTo(copy) => match &copy.file {
                 Some(path) => {
-                    Box::pin(self.copy_to_file(copy, &prepared.parsed.text, path, &deadline)).await
+                    Box::pin(file::copy_to_file(
+                        self,
+                        copy,
+                        &prepared.parsed.text,
+                        path,
+                        &deadline,
+                    ))
+                    .await
                 }
                 None => Err(Failure::unsupported("COPY over this protocol")),
             },
@@ -268,15 +282,15 @@ impl Session {
             Maintenance::Backup(directory) => {
                 self.check_alone("BACKUP")?;
                 self.check_leading("BACKUP")?;
-                self.backup(directory, deadline).await
+                backup::backup(self, directory, deadline).await
             }
             Maintenance::Checkpoint => {
-                self.ask_all(deadline, |_| Op::Checkpoint).await?;
+                backup::ask_all(self, deadline, |_| Op::Checkpoint).await?;
                 Ok(Execution::done(Tag::Plain("CHECKPOINT")))
             }
-            Maintenance::Check(table) => self.check(table, deadline).await,
-            Maintenance::CheckCluster => self.check_cluster(deadline).await,
-            Maintenance::CheckAudit => self.check_audit(deadline).await,
+            Maintenance::Check(table) => check::check(self, table, deadline).await,
+            Maintenance::CheckCluster => check::check_cluster(self, deadline).await,
+            Maintenance::CheckAudit => check::check_audit(self, deadline).await,
             Maintenance::Describe(table) => self.describe(table),
             Maintenance::ResumeJobs => self.resume_jobs(deadline).await,
             Maintenance::ShowJobs => self.show_jobs(),
@@ -389,7 +403,7 @@ impl Session {
     async fn discard(&mut self, what: Discard) -> Result<&'static str> {
         if matches!(what, Discard::All | Discard::Temporary) {
             self.check_alone(what.tag())?;
-            if let Some(cleared) = self.clear_temporary() {
+            if let Some(cleared) = temporary::clear_temporary(self) {
                 cleared.await;
             }
         }

@@ -9,9 +9,9 @@ use nodedb_planner::plan::{Command, Plan};
 use nodedb_query::Bound;
 use nodedb_types::{CollectionId, Failure, Result, Value};
 
-use super::Session;
 use super::compute::Planner;
 use super::execution::{Execution, Tag};
+use super::{Session, policy_changes};
 use crate::node::cancel::Deadline;
 use crate::transaction::sequence_calls::Calls;
 use crate::write::word;
@@ -60,50 +60,50 @@ impl Parts for Planned<'_> {
     }
 }
 
-impl Session {
-    /// Checks a statement whose `WITH` clause writes or whose subqueries lock rows. Fails in a read-only transaction, or if
-    /// the statement takes advisory locks.
-    pub(super) fn check_parts(&self, bound: &Bound, writes: &[Command]) -> Result<()> {
-        let mut commands = std::iter::once(bound.command()).chain(writes.iter().copied());
-        let write = commands.find(|command| *command != Command::Select);
-        self.check_writable(write.map_or("SELECT FOR UPDATE", word))?;
-        if bound.takes_locks() {
-            let what = "an advisory lock in a statement whose WITH clause writes or whose subquery locks rows";
-            return Err(Failure::unsupported(what));
-        }
-        Ok(())
+/// Checks a statement whose `WITH` clause writes or whose subqueries lock rows. Fails in a read-only transaction, or if
+/// the statement takes advisory locks.
+pub(super) fn check_parts(session: &Session, bound: &Bound, writes: &[Command]) -> Result<()> {
+    let mut commands = std::iter::once(bound.command()).chain(writes.iter().copied());
+    let write = commands.find(|command| *command != Command::Select);
+    session.check_writable(write.map_or("SELECT FOR UPDATE", word))?;
+    if bound.takes_locks() {
+        let what =
+            "an advisory lock in a statement whose WITH clause writes or whose subquery locks rows";
+        return Err(Failure::unsupported(what));
     }
+    Ok(())
+}
 
-    /// Runs a statement whose `WITH` clause writes or whose subqueries lock rows. `writes` are the commands of the parts
-    /// that run before the main one.
-    pub(super) async fn run_writable_cte(
-        &self,
-        bound: &Arc<Bound>,
-        writes: &[Command],
-        columns: Option<Arc<[ResultColumn]>>,
-        parameters: &Arc<[Value]>,
-        deadline: &Deadline,
-        sequences: Option<Arc<Calls>>,
-    ) -> Result<Execution> {
-        self.check_parts(bound, writes)?;
-        let mut environment = self.environment();
-        environment.sequences = sequences.clone().map(|calls| calls as _);
-        let mut context = self.planned_context(bound.schema_versions().clone(), deadline);
-        context.sequences.clone_from(&sequences);
-        let parts = Planned {
-            planner: self.planner(bound, parameters, deadline, sequences.as_ref()),
-            environment,
-            before: writes.len(),
-        };
-        let done = writable_cte::run(&context, &parts).await?;
-        match bound.command() {
-            Command::Select => {
-                context.wait_for_sequences().await?;
-                let columns = columns.unwrap_or_else(|| [].into());
-                let execution = Execution::ready(columns, Tag::Rows("SELECT"), done.returning);
-                Ok(execution.with_memory(done.memory))
-            }
-            command => Ok(self.written(command, columns, done)),
+/// Runs a statement whose `WITH` clause writes or whose subqueries lock rows. `writes` are the commands of the parts
+/// that run before the main one.
+pub(super) async fn run_writable_cte(
+    session: &Session,
+    bound: &Arc<Bound>,
+    writes: &[Command],
+    columns: Option<Arc<[ResultColumn]>>,
+    parameters: &Arc<[Value]>,
+    deadline: &Deadline,
+    sequences: Option<Arc<Calls>>,
+) -> Result<Execution> {
+    check_parts(session, bound, writes)?;
+    let mut environment = session.environment();
+    environment.sequences = sequences.clone().map(|calls| calls as _);
+    let mut context =
+        policy_changes::planned_context(session, bound.schema_versions().clone(), deadline);
+    context.sequences.clone_from(&sequences);
+    let parts = Planned {
+        planner: session.planner(bound, parameters, deadline, sequences.as_ref()),
+        environment,
+        before: writes.len(),
+    };
+    let done = writable_cte::run(&context, &parts).await?;
+    match bound.command() {
+        Command::Select => {
+            context.wait_for_sequences().await?;
+            let columns = columns.unwrap_or_else(|| [].into());
+            let execution = Execution::ready(columns, Tag::Rows("SELECT"), done.returning);
+            Ok(execution.with_memory(done.memory))
         }
+        command => Ok(session.written(command, columns, done)),
     }
 }

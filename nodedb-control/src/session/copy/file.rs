@@ -15,41 +15,39 @@ use crate::session::{Deadline, Session};
 /// Batches that wait to be written.
 const WAITING_MAX: usize = 4;
 
-impl Session {
-    pub(in crate::session) async fn copy_to_file(
-        &mut self,
-        copy: &CopyTo,
-        text: &str,
-        path: &str,
-        deadline: &Deadline,
-    ) -> Result<Execution> {
-        if !self.who().is_superuser {
-            let message = "must be superuser to COPY to a file";
-            return Err(Failure::new(SqlState::InsufficientPrivilege, message)
-                .with_hint("psql's \\copy command writes files of the client."));
+pub(in crate::session) async fn copy_to_file(
+    session: &mut Session,
+    copy: &CopyTo,
+    text: &str,
+    path: &str,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    if !session.who().is_superuser {
+        let message = "must be superuser to COPY to a file";
+        return Err(Failure::new(SqlState::InsufficientPrivilege, message)
+            .with_hint("psql's \\copy command writes files of the client."));
+    }
+    check_format(copy, path)?;
+    let files = session.worker.node.files.get().cloned();
+    let files = files.ok_or_else(|| Failure::unsupported("COPY to a file on this server"))?;
+    let prepared = session.prepare_copy_query(copy, text).await?;
+    let parameters = Arc::default();
+    let run = Box::pin(session.run_counted(&prepared, &parameters, deadline.clone()));
+    let mut execution = run.await?;
+    let columns = execution.columns.clone().ok_or_else(|| {
+        let message = "COPY query must have a RETURNING clause";
+        Failure::new(SqlState::FeatureNotSupported, message)
+    })?;
+    let (path, made) = (path.to_owned(), columns.clone());
+    let file = File::write(move || files.create(&path, &made))?;
+    match file.write_all(&mut execution).await {
+        Ok(rows) => {
+            file.finish().await?;
+            Ok(Execution::done(Tag::Changed("COPY", rows)))
         }
-        check_format(copy, path)?;
-        let files = self.worker.node.files.get().cloned();
-        let files = files.ok_or_else(|| Failure::unsupported("COPY to a file on this server"))?;
-        let prepared = self.prepare_copy_query(copy, text).await?;
-        let parameters = Arc::default();
-        let run = Box::pin(self.run_counted(&prepared, &parameters, deadline.clone()));
-        let mut execution = run.await?;
-        let columns = execution.columns.clone().ok_or_else(|| {
-            let message = "COPY query must have a RETURNING clause";
-            Failure::new(SqlState::FeatureNotSupported, message)
-        })?;
-        let (path, made) = (path.to_owned(), columns.clone());
-        let file = File::write(move || files.create(&path, &made))?;
-        match file.write_all(&mut execution).await {
-            Ok(rows) => {
-                file.finish().await?;
-                Ok(Execution::done(Tag::Changed("COPY", rows)))
-            }
-            Err(failure) => {
-                file.give_up().await;
-                Err(failure)
-            }
+        Err(failure) => {
+            file.give_up().await;
+            Err(failure)
         }
     }
 }

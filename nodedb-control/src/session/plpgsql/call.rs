@@ -37,155 +37,153 @@ struct Entry {
     path: Arc<SearchPath>,
 }
 
-impl Session {
-    /// Runs a PL/pgSQL routine. The caller must first call [`Session::enter_routine`].
-    pub(in crate::session) async fn run_plpgsql(
-        &mut self,
-        call: Invocation,
-        may_commit: bool,
-    ) -> Result<Returned> {
-        let Invocation {
-            callee,
-            arguments,
-            trigger,
-            ..
-        } = call;
-        let body = match budget::attempt(|| plpgsql::body(&callee.routine)) {
-            Some(body) => body?,
-            None => {
-                let routine = callee.routine.clone();
-                Box::pin(self.prepare_aside(move || plpgsql::body(&routine)))
-                    .await?
-                    .0
-            }
-        };
-        let code = self.compiled(&callee, body, trigger.as_ref())?;
-        let mut machine = Machine::new(self, &code, may_commit)?;
-        let casting = |failure: Failure| {
-            let name = &code.name;
-            failure.with_context(format!(
-                "PL/pgSQL function {name} while casting return value to function's return type"
-            ))
-        };
-        if let Some(mut data) = trigger {
-            machine.set_trigger(&mut data)?;
-            let operand = machine.run().await?;
-            return machine
-                .trigger_result(operand, data)
-                .map(Returned::Trigger)
-                .map_err(casting);
+/// Runs a PL/pgSQL routine. The caller must first call [`Session::enter_routine`].
+pub(in crate::session) async fn run_plpgsql(
+    session: &mut Session,
+    call: Invocation,
+    may_commit: bool,
+) -> Result<Returned> {
+    let Invocation {
+        callee,
+        arguments,
+        trigger,
+        ..
+    } = call;
+    let body = match budget::attempt(|| plpgsql::body(&callee.routine)) {
+        Some(body) => body?,
+        None => {
+            let routine = callee.routine.clone();
+            Box::pin(session.prepare_aside(move || plpgsql::body(&routine)))
+                .await?
+                .0
         }
-        let inputs = callee
-            .routine
-            .parameters
-            .iter()
-            .enumerate()
-            .filter(|(_, p)| p.mode.is_input());
-        for ((slot, _), value) in inputs.zip(arguments) {
-            machine.frame.set(slot, value, machine.session.style())?;
-        }
-        machine.output = Some(Output::new(&callee));
+    };
+    let code = compiled(session, &callee, body, trigger.as_ref())?;
+    let mut machine = Machine::new(session, &code, may_commit)?;
+    let casting = |failure: Failure| {
+        let name = &code.name;
+        failure.with_context(format!(
+            "PL/pgSQL function {name} while casting return value to function's return type"
+        ))
+    };
+    if let Some(mut data) = trigger {
+        machine.set_trigger(&mut data)?;
         let operand = machine.run().await?;
-        machine.result(operand).map_err(casting)
+        return machine
+            .trigger_result(operand, data)
+            .map(Returned::Trigger)
+            .map_err(casting);
     }
-
-    /// The body with the types of one call site, from the worker's cache if it is there.
-    fn compiled(
-        &self,
-        callee: &Callee,
-        body: Arc<Body>,
-        trigger: Option<&TriggerData>,
-    ) -> Result<Rc<Compiled>> {
-        let cache = self
-            .worker
-            .routines
-            .get_or_init(|| Box::new(Cache::default()));
-        let Cache(cache) = cache
-            .downcast_ref()
-            .ok_or_else(|| Failure::internal("another cache of routines"))?;
-        let key = (callee.routine.id, trigger.map(|data| data.table.id));
-        let (catalog_version, info) = (self.catalog_version(), &self.info);
-        let tables = || {
-            trigger
-                .iter()
-                .flat_map(|data| &data.tables)
-                .map(|table| &table.name)
-        };
-        let fits = |entry: &&Entry| {
-            Arc::ptr_eq(&entry.code.body, &body)
-                && (entry.catalog_version, entry.role, entry.returns)
-                    == (catalog_version, info.role, callee.returns)
-                && entry.parameters == callee.parameters
-                && entry.path == info.path
-                && entry.code.tables.iter().map(|table| &table.0).eq(tables())
-        };
-        if let Some(entry) = cache
-            .borrow()
-            .get(&key)
-            .and_then(|all| all.iter().find(fits))
-        {
-            return Ok(entry.code.clone());
-        }
-        let code = Rc::new(self.compile(callee, body, trigger)?);
-        let mut cache = cache.borrow_mut();
-        // Plans are added while a body runs, so the size is found anew.
-        if cache
-            .values()
-            .flatten()
-            .map(|entry| entry.code.bytes())
-            .sum::<usize>()
-            > PLAN_CACHE_BYTES
-        {
-            cache.clear();
-        }
-        let variants = cache.entry(key).or_default();
-        if variants.len() >= VARIANTS_MAX {
-            variants.remove(0);
-        }
-        variants.push(Entry {
-            code: code.clone(),
-            parameters: callee.parameters.clone(),
-            returns: callee.returns,
-            catalog_version,
-            role: info.role,
-            path: info.path.clone(),
-        });
-        Ok(code)
+    let inputs = callee
+        .routine
+        .parameters
+        .iter()
+        .enumerate()
+        .filter(|(_, p)| p.mode.is_input());
+    for ((slot, _), value) in inputs.zip(arguments) {
+        machine.frame.set(slot, value, machine.session.style())?;
     }
+    machine.output = Some(Output::new(&callee));
+    let operand = machine.run().await?;
+    machine.result(operand).map_err(casting)
+}
 
-    fn compile(
-        &self,
-        callee: &Callee,
-        body: Arc<Body>,
-        trigger: Option<&TriggerData>,
-    ) -> Result<Compiled> {
-        let routine = &callee.routine;
-        let mut given: Vec<_> = callee
-            .parameters
+/// The body with the types of one call site, from the worker's cache if it is there.
+fn compiled(
+    session: &Session,
+    callee: &Callee,
+    body: Arc<Body>,
+    trigger: Option<&TriggerData>,
+) -> Result<Rc<Compiled>> {
+    let cache = session
+        .worker
+        .routines
+        .get_or_init(|| Box::new(Cache::default()));
+    let Cache(cache) = cache
+        .downcast_ref()
+        .ok_or_else(|| Failure::internal("another cache of routines"))?;
+    let key = (callee.routine.id, trigger.map(|data| data.table.id));
+    let (catalog_version, info) = (session.catalog_version(), &session.info);
+    let tables = || {
+        trigger
             .iter()
-            .copied()
-            .map(VariableType::of)
-            .collect();
-        if matches!(routine.returns, Declared::Polymorphic(_)) {
-            given.push(VariableType::of(callee.returns));
-        }
-        let mut tables = Vec::new();
-        if let Some(data) = trigger {
-            let row = nodedb_types::datatype::RowType::of_table(&data.table)?;
-            given.extend(trigger::variable_types(DataType::Record(row)));
-            tables.extend(data.tables.iter().map(|table| (table.name.clone(), row)));
-        }
-        let mut code = Compiled::new(self, body, self.shown_signature(routine), given)?;
-        code.tables = tables;
-        Ok(code)
+            .flat_map(|data| &data.tables)
+            .map(|table| &table.name)
+    };
+    let fits = |entry: &&Entry| {
+        Arc::ptr_eq(&entry.code.body, &body)
+            && (entry.catalog_version, entry.role, entry.returns)
+                == (catalog_version, info.role, callee.returns)
+            && entry.parameters == callee.parameters
+            && entry.path == info.path
+            && entry.code.tables.iter().map(|table| &table.0).eq(tables())
+    };
+    if let Some(entry) = cache
+        .borrow()
+        .get(&key)
+        .and_then(|all| all.iter().find(fits))
+    {
+        return Ok(entry.code.clone());
     }
+    let code = Rc::new(compile(session, callee, body, trigger)?);
+    let mut cache = cache.borrow_mut();
+    // Plans are added while a body runs, so the size is found anew.
+    if cache
+        .values()
+        .flatten()
+        .map(|entry| entry.code.bytes())
+        .sum::<usize>()
+        > PLAN_CACHE_BYTES
+    {
+        cache.clear();
+    }
+    let variants = cache.entry(key).or_default();
+    if variants.len() >= VARIANTS_MAX {
+        variants.remove(0);
+    }
+    variants.push(Entry {
+        code: code.clone(),
+        parameters: callee.parameters.clone(),
+        returns: callee.returns,
+        catalog_version,
+        role: info.role,
+        path: info.path.clone(),
+    });
+    Ok(code)
+}
 
-    /// A routine as a context names it: without its schema if that is on the search path.
-    fn shown_signature(&self, routine: &Routine) -> String {
-        let mut schemas = self.info.path.schemas.iter();
-        match schemas.any(|schema| **schema == *routine.name.schema()) {
-            true => routine.key().to_string(),
-            false => routine.signature(),
-        }
+fn compile(
+    session: &Session,
+    callee: &Callee,
+    body: Arc<Body>,
+    trigger: Option<&TriggerData>,
+) -> Result<Compiled> {
+    let routine = &callee.routine;
+    let mut given: Vec<_> = callee
+        .parameters
+        .iter()
+        .copied()
+        .map(VariableType::of)
+        .collect();
+    if matches!(routine.returns, Declared::Polymorphic(_)) {
+        given.push(VariableType::of(callee.returns));
+    }
+    let mut tables = Vec::new();
+    if let Some(data) = trigger {
+        let row = nodedb_types::datatype::RowType::of_table(&data.table)?;
+        given.extend(trigger::variable_types(DataType::Record(row)));
+        tables.extend(data.tables.iter().map(|table| (table.name.clone(), row)));
+    }
+    let mut code = Compiled::new(session, body, shown_signature(session, routine), given)?;
+    code.tables = tables;
+    Ok(code)
+}
+
+/// A routine as a context names it: without its schema if that is on the search path.
+fn shown_signature(session: &Session, routine: &Routine) -> String {
+    let mut schemas = session.info.path.schemas.iter();
+    match schemas.any(|schema| **schema == *routine.name.schema()) {
+        true => routine.key().to_string(),
+        false => routine.signature(),
     }
 }

@@ -14,7 +14,7 @@
 //! | `raise` | `RAISE`, `ASSERT` and `GET DIAGNOSTICS` |
 
 mod assign;
-mod call;
+pub(super) mod call;
 mod compiled;
 mod cursor;
 mod frame;
@@ -37,27 +37,29 @@ use crate::node::cancel::Deadline;
 use compiled::Compiled;
 use machine::Machine;
 
-impl Session {
-    /// Runs a `DO` block, in a transaction of its own if there is none.
-    pub(super) async fn run_do(&mut self, block: &Do, deadline: &Deadline) -> Result<Execution> {
-        let parse = |source: &str| plpgsql::parse(source, &Signature::anonymous());
-        let (body, _memory) = match budget::attempt(|| parse(&block.body)) {
-            Some(body) => (body?, None),
-            None => {
-                let source = block.body.clone();
-                self.prepare_aside(move || parse(&source)).await?
-            }
-        };
-        let run = async move |session: &mut Session, may_commit| {
-            let _nested = session.enter_routine(deadline, None)?;
-            let code = Compiled::new(session, Arc::new(body), ANONYMOUS.to_owned(), Vec::new())?;
-            let code = Rc::new(code);
-            Machine::new(session, &code, may_commit)?
-                .run()
-                .await
-                .map(drop)
-        };
-        self.in_transaction(deadline, run).await?;
-        Ok(Execution::done(Tag::Plain("DO")))
-    }
+/// Runs a `DO` block, in a transaction of its own if there is none.
+pub(super) async fn run_do(
+    session: &mut Session,
+    block: &Do,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    let parse = |source: &str| plpgsql::parse(source, &Signature::anonymous());
+    let (body, _memory) = match budget::attempt(|| parse(&block.body)) {
+        Some(body) => (body?, None),
+        None => {
+            let source = block.body.clone();
+            session.prepare_aside(move || parse(&source)).await?
+        }
+    };
+    let run = async move |session: &mut Session, may_commit| {
+        let _nested = session.enter_routine(deadline, None)?;
+        let code = Compiled::new(session, Arc::new(body), ANONYMOUS.to_owned(), Vec::new())?;
+        let code = Rc::new(code);
+        Machine::new(session, &code, may_commit)?
+            .run()
+            .await
+            .map(drop)
+    };
+    session.in_transaction(deadline, run).await?;
+    Ok(Execution::done(Tag::Plain("DO")))
 }

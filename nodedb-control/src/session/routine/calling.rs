@@ -23,223 +23,226 @@ use crate::execute::read;
 use crate::node::cancel::Deadline;
 use crate::session::compute::Planner;
 use crate::session::execution::{Execution, Tag};
-use crate::session::writable_cte::Planned;
+use crate::session::writable_cte::{self, Planned};
 use crate::session::{Session, utility, written_again};
 use crate::transaction::StatementContext;
 use crate::transaction::routine_calls::{self, Invocation, Request, Requests, Returned};
 use crate::transaction::sequence_calls::Calls;
 use crate::write::{self, Done};
 
-impl Session {
-    pub(in crate::session) async fn run_calling(
-        &mut self,
-        bound: &Arc<Bound>,
-        columns: Option<Arc<[ResultColumn]>>,
-        parameters: &Arc<[Value]>,
-        deadline: &Deadline,
-    ) -> Result<Execution> {
-        let run = async |session: &mut Session, may_commit| {
-            let done = session.run_to_end(bound, parameters, deadline).await?;
-            if let Some(procedure) = bound.procedure() {
-                let call = session.call_procedure(
-                    procedure,
-                    &done.returning,
-                    columns,
-                    deadline,
-                    may_commit,
-                );
-                return Box::pin(call).await;
+pub(in crate::session) async fn run_calling(
+    session: &mut Session,
+    bound: &Arc<Bound>,
+    columns: Option<Arc<[ResultColumn]>>,
+    parameters: &Arc<[Value]>,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    let run = async |session: &mut Session, may_commit| {
+        let done = run_to_end(session, bound, parameters, deadline).await?;
+        if let Some(procedure) = bound.procedure() {
+            let call = call_procedure(
+                session,
+                procedure,
+                &done.returning,
+                columns,
+                deadline,
+                may_commit,
+            );
+            return Box::pin(call).await;
+        }
+        Ok(match bound.command() {
+            Command::Select => {
+                let columns = columns.unwrap_or_else(|| [].into());
+                Execution::ready(columns, Tag::Rows("SELECT"), done.returning)
+                    .with_memory(done.memory)
             }
-            Ok(match bound.command() {
-                Command::Select => {
-                    let columns = columns.unwrap_or_else(|| [].into());
-                    Execution::ready(columns, Tag::Rows("SELECT"), done.returning)
-                        .with_memory(done.memory)
-                }
-                command => session.written(command, columns, done),
-            })
-        };
-        self.in_transaction(deadline, run).await
-    }
+            command => session.written(command, columns, done),
+        })
+    };
+    session.in_transaction(deadline, run).await
+}
 
-    /// Runs a statement in the open transaction. It runs again after it has waited for an advisory lock.
-    async fn run_to_end(
-        &mut self,
-        bound: &Arc<Bound>,
-        parameters: &Arc<[Value]>,
-        deadline: &Deadline,
-    ) -> Result<Done> {
-        let transaction = self.transaction().cloned();
-        let transaction =
-            transaction.ok_or_else(|| Failure::internal("a call outside of a transaction"))?;
-        self.check_filled(bound)?;
-        let _tables = transaction.use_tables(bound.schema_versions().iter().map(|(id, _)| *id));
-        let sequences = self.sequence_calls(bound, false);
-        let locking = sequences.as_ref().filter(|_| bound.takes_locks());
-        // The statements of routines note their own.
-        let policies = self.preparing.policies.get();
-        let done = loop {
-            let undo_point = transaction.cursor_at(transaction.last_command() + 1);
-            let mut context = self.statement_context(bound.schema_versions().clone(), deadline);
-            context.policies = policies;
-            context.sequences.clone_from(&sequences);
-            let done = self
-                .attempt(bound, parameters, context.clone(), sequences.as_ref())
-                .await;
-            let has_waited = match locking.filter(|_| done.is_err()) {
-                Some(calls) => Box::pin(calls.locks.wait(&context)).await?,
-                None => false,
-            };
-            if has_waited || done.as_ref().is_err_and(Failure::retry) {
-                Box::pin(transaction.undo(&undo_point, false)).await?;
+/// Runs a statement in the open transaction. It runs again after it has waited for an advisory lock.
+async fn run_to_end(
+    session: &mut Session,
+    bound: &Arc<Bound>,
+    parameters: &Arc<[Value]>,
+    deadline: &Deadline,
+) -> Result<Done> {
+    let transaction = session.transaction().cloned();
+    let transaction =
+        transaction.ok_or_else(|| Failure::internal("a call outside of a transaction"))?;
+    session.check_filled(bound)?;
+    let _tables = transaction.use_tables(bound.schema_versions().iter().map(|(id, _)| *id));
+    let sequences = session.sequence_calls(bound, false);
+    let locking = sequences.as_ref().filter(|_| bound.takes_locks());
+    // The statements of routines note their own.
+    let policies = session.preparing.policies.get();
+    let done = loop {
+        let undo_point = transaction.cursor_at(transaction.last_command() + 1);
+        let mut context = session.statement_context(bound.schema_versions().clone(), deadline);
+        context.policies = policies;
+        context.sequences.clone_from(&sequences);
+        let done = attempt(
+            session,
+            bound,
+            parameters,
+            context.clone(),
+            sequences.as_ref(),
+        )
+        .await;
+        let has_waited = match locking.filter(|_| done.is_err()) {
+            Some(calls) => Box::pin(calls.locks.wait(&context)).await?,
+            None => false,
+        };
+        if has_waited || done.as_ref().is_err_and(Failure::retry) {
+            Box::pin(transaction.undo(&undo_point, false)).await?;
+        }
+        if !has_waited {
+            break done;
+        }
+    };
+    if let Some(calls) = locking {
+        transaction.keep_advisory(calls.locks.finish());
+    }
+    let done = done?;
+    if let Some(calls) = sequences.filter(|_| bound.notifies()) {
+        let command = transaction.command(session.settings.lock_timeouts());
+        transaction.outbox.notify(
+            command.transaction_ref.command,
+            calls.notifications.take(),
+            || session.account(),
+        )?;
+    }
+    Ok(done)
+}
+
+async fn attempt(
+    session: &mut Session,
+    bound: &Arc<Bound>,
+    parameters: &Arc<[Value]>,
+    mut context: StatementContext,
+    sequences: Option<&Arc<Calls>>,
+) -> Result<Done> {
+    let (worker, deadline) = (session.worker.clone(), context.deadline.clone());
+    let mut environment = session.environment();
+    environment.sequences = sequences.map(|calls| calls.clone() as _);
+    if let Some(calls) = sequences.filter(|_| bound.notifies()) {
+        calls.notifications.take();
+        calls.notifications.open(session.account());
+    }
+    let planner = Planner::new(&worker, bound, parameters, &deadline, sequences);
+    let requests = context.open_channel();
+    let writes = bound.writes_before();
+    if !writes.is_empty() {
+        writable_cte::check_parts(session, bound, &writes)?;
+        let parts = Planned::new(planner, environment, writes.len());
+        let work = Box::pin(write::writable_cte::run(&context, &parts));
+        let done = serving(session, requests, &deadline, work).await?;
+        return context.wait_for_sequences().await.map(|()| done);
+    }
+    let plan = planner.plan(&environment).await?;
+    match &plan {
+        Plan::Write(write) => session.check_may_write(write)?,
+        Plan::Lock(_) => session.check_writable("SELECT FOR UPDATE")?,
+        _ => {}
+    }
+    let work = pin!(async {
+        let done = match plan {
+            Plan::Write(write) => {
+                // A routine may have used the values of sequences, so they are not given back.
+                let again = async || written_again(planner.plan(&environment).await?);
+                Box::pin(write::write(&context, *write, again)).await?
             }
-            if !has_waited {
-                break done;
-            }
+            Plan::Lock(lock) => Box::pin(write::row_locks::select(&context, &lock)).await?,
+            plan => Box::pin(collect(&context, plan)).await?,
         };
-        if let Some(calls) = locking {
-            transaction.keep_advisory(calls.locks.finish());
-        }
-        let done = done?;
-        if let Some(calls) = sequences.filter(|_| bound.notifies()) {
-            let command = transaction.command(self.settings.lock_timeouts());
-            transaction.outbox.notify(
-                command.transaction_ref.command,
-                calls.notifications.take(),
-                || self.account(),
-            )?;
-        }
-        Ok(done)
-    }
+        context.wait_for_sequences().await.map(|()| done)
+    });
+    serving(session, requests, &deadline, work).await
+}
 
-    async fn attempt(
-        &mut self,
-        bound: &Arc<Bound>,
-        parameters: &Arc<[Value]>,
-        mut context: StatementContext,
-        sequences: Option<&Arc<Calls>>,
-    ) -> Result<Done> {
-        let (worker, deadline) = (self.worker.clone(), context.deadline.clone());
-        let mut environment = self.environment();
-        environment.sequences = sequences.map(|calls| calls.clone() as _);
-        if let Some(calls) = sequences.filter(|_| bound.notifies()) {
-            calls.notifications.take();
-            calls.notifications.open(self.account());
-        }
-        let planner = Planner::new(&worker, bound, parameters, &deadline, sequences);
-        let requests = context.open_channel();
-        let writes = bound.writes_before();
-        if !writes.is_empty() {
-            self.check_parts(bound, &writes)?;
-            let parts = Planned::new(planner, environment, writes.len());
-            let work = Box::pin(write::writable_cte::run(&context, &parts));
-            let done = self.serving(requests, &deadline, work).await?;
-            return context.wait_for_sequences().await.map(|()| done);
-        }
-        let plan = planner.plan(&environment).await?;
-        match &plan {
-            Plan::Write(write) => self.check_may_write(write)?,
-            Plan::Lock(_) => self.check_writable("SELECT FOR UPDATE")?,
-            _ => {}
-        }
-        let work = pin!(async {
-            let done = match plan {
-                Plan::Write(write) => {
-                    // A routine may have used the values of sequences, so they are not given back.
-                    let again = async || written_again(planner.plan(&environment).await?);
-                    Box::pin(write::write(&context, *write, again)).await?
-                }
-                Plan::Lock(lock) => Box::pin(write::row_locks::select(&context, &lock)).await?,
-                plan => Box::pin(collect(&context, plan)).await?,
-            };
-            context.wait_for_sequences().await.map(|()| done)
-        });
-        self.serving(requests, &deadline, work).await
-    }
-
-    /// Awaits `work`, a running statement, and meanwhile executes the routine calls that arrive through `requests`.
-    pub(in crate::session) async fn serving<T>(
-        &mut self,
-        mut requests: Requests,
-        deadline: &Deadline,
-        work: impl Future<Output = T>,
-    ) -> T {
-        let mut work = pin!(work);
-        loop {
-            let Request { calls, answer } = match select(work.as_mut(), requests.queue.next()).await
-            {
-                Either::Left((done, _)) => return done,
-                Either::Right((Some(request), _)) => request,
-                Either::Right((None, _)) => return work.await,
-            };
-            let before = self
-                .transaction()
-                .map(|transaction| transaction.last_command());
-            let results = Box::pin(self.serve(calls, &requests, deadline)).await;
-            let after = self
-                .transaction()
-                .map(|transaction| transaction.last_command());
-            if let Some(last) = after.filter(|_| after != before) {
-                requests.shared.last_inner.set(last);
-            }
-            // An inner statement has had its own retries. The statement may have failed meanwhile.
-            let _ = answer.send(results.map_err(Failure::without_retry));
-        }
-    }
-
-    async fn serve(
-        &mut self,
-        calls: Vec<Invocation>,
-        requests: &Requests,
-        deadline: &Deadline,
-    ) -> Result<Vec<Returned>> {
-        let scope = Restricted::enter(self, requests.shared.restricted_to.get())?;
-        let mut results = Vec::with_capacity(calls.len());
-        // A call is charged for its own result only while it runs.
-        let mut memory = (calls.len() > 1).then(|| Charge::new(scope.session.account()));
-        for call in calls {
-            let reading = requests.shared.reading();
-            let returned = scope.session.invoke(call, deadline, reading, false).await?;
-            if let Some(memory) = &mut memory {
-                memory.add(returned.bytes())?;
-            }
-            results.push(returned);
-        }
-        Ok(results)
-    }
-
-    /// `given`: one row with the arguments.
-    async fn call_procedure(
-        &mut self,
-        procedure: &ProcedureCall,
-        given: &[RecordBatch],
-        columns: Option<Arc<[ResultColumn]>>,
-        deadline: &Deadline,
-        may_commit: bool,
-    ) -> Result<Execution> {
-        let callee = procedure.callee.clone();
-        let arrays = given.iter().flat_map(RecordBatch::columns);
-        let arguments = arrays
-            .zip(callee.inputs())
-            .map(|(array, (_, of))| value_at(array, 0, &of));
-        let call = Invocation {
-            arguments: arguments.collect::<Result<_>>()?,
-            callee,
-            trigger: None,
-            role: None,
+/// Awaits `work`, a running statement, and meanwhile executes the routine calls that arrive through `requests`.
+pub(in crate::session) async fn serving<T>(
+    session: &mut Session,
+    mut requests: Requests,
+    deadline: &Deadline,
+    work: impl Future<Output = T>,
+) -> T {
+    let mut work = pin!(work);
+    loop {
+        let Request { calls, answer } = match select(work.as_mut(), requests.queue.next()).await {
+            Either::Left((done, _)) => return done,
+            Either::Right((Some(request), _)) => request,
+            Either::Right((None, _)) => return work.await,
         };
-        let returned = self.invoke(call, deadline, None, may_commit).await;
-        let returned = returned.map_err(Failure::without_retry)?;
-        let Some(columns) = columns.filter(|columns| !columns.is_empty()) else {
-            return Ok(Execution::done(Tag::Plain("CALL")));
-        };
-        let values = match returned {
-            Returned::Value(Value::Record(row)) => row.values()?,
-            _ => return Err(Failure::internal("procedure returned null record")),
-        };
-        let rows = utility::rows(&columns, vec![values])?;
-        Ok(Execution::ready(columns, Tag::Plain("CALL"), rows))
+        let before = session
+            .transaction()
+            .map(|transaction| transaction.last_command());
+        let results = Box::pin(serve(session, calls, &requests, deadline)).await;
+        let after = session
+            .transaction()
+            .map(|transaction| transaction.last_command());
+        if let Some(last) = after.filter(|_| after != before) {
+            requests.shared.last_inner.set(last);
+        }
+        // An inner statement has had its own retries. The statement may have failed meanwhile.
+        let _ = answer.send(results.map_err(Failure::without_retry));
     }
+}
+
+async fn serve(
+    session: &mut Session,
+    calls: Vec<Invocation>,
+    requests: &Requests,
+    deadline: &Deadline,
+) -> Result<Vec<Returned>> {
+    let scope = Restricted::enter(session, requests.shared.restricted_to.get())?;
+    let mut results = Vec::with_capacity(calls.len());
+    // A call is charged for its own result only while it runs.
+    let mut memory = (calls.len() > 1).then(|| Charge::new(scope.session.account()));
+    for call in calls {
+        let reading = requests.shared.reading();
+        let returned = scope.session.invoke(call, deadline, reading, false).await?;
+        if let Some(memory) = &mut memory {
+            memory.add(returned.bytes())?;
+        }
+        results.push(returned);
+    }
+    Ok(results)
+}
+
+/// `given`: one row with the arguments.
+async fn call_procedure(
+    session: &mut Session,
+    procedure: &ProcedureCall,
+    given: &[RecordBatch],
+    columns: Option<Arc<[ResultColumn]>>,
+    deadline: &Deadline,
+    may_commit: bool,
+) -> Result<Execution> {
+    let callee = procedure.callee.clone();
+    let arrays = given.iter().flat_map(RecordBatch::columns);
+    let arguments = arrays
+        .zip(callee.inputs())
+        .map(|(array, (_, of))| value_at(array, 0, &of));
+    let call = Invocation {
+        arguments: arguments.collect::<Result<_>>()?,
+        callee,
+        trigger: None,
+        role: None,
+    };
+    let returned = session.invoke(call, deadline, None, may_commit).await;
+    let returned = returned.map_err(Failure::without_retry)?;
+    let Some(columns) = columns.filter(|columns| !columns.is_empty()) else {
+        return Ok(Execution::done(Tag::Plain("CALL")));
+    };
+    let values = match returned {
+        Returned::Value(Value::Record(row)) => row.values()?,
+        _ => return Err(Failure::internal("procedure returned null record")),
+    };
+    let rows = utility::rows(&columns, vec![values])?;
+    Ok(Execution::ready(columns, Tag::Plain("CALL"), rows))
 }
 
 impl StatementContext {

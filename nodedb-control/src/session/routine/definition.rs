@@ -6,39 +6,38 @@ use nodedb_types::name::{OWN_TEMPORARY, SearchPath};
 
 use crate::ddl::object::routine;
 use crate::node::cancel::Deadline;
-use crate::session::Session;
 use crate::session::execution::Execution;
 use crate::session::settings::Settings;
+use crate::session::{Session, temporary};
 
-impl Session {
-    pub(in crate::session) async fn change_routine(
-        &mut self,
-        statement: &RoutineStatement,
-        tag: &'static str,
-        deadline: &Deadline,
-    ) -> Result<Execution> {
-        let (mut statement, mut settings) = (statement.clone(), self.settings.clone());
-        match &mut statement {
-            RoutineStatement::Create(new) => {
-                make_canonical(&mut new.options, &mut settings)?;
-                if nodedb_sql::name::relation(&new.name)?.0.as_deref() == Some(OWN_TEMPORARY) {
-                    self.begin_temporary()?;
-                }
+pub(in crate::session) async fn change_routine(
+    session: &mut Session,
+    statement: &RoutineStatement,
+    tag: &'static str,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    let (mut statement, mut settings) = (statement.clone(), session.settings.clone());
+    match &mut statement {
+        RoutineStatement::Create(new) => {
+            make_canonical(&mut new.options, &mut settings)?;
+            if nodedb_sql::name::relation(&new.name)?.0.as_deref() == Some(OWN_TEMPORARY) {
+                temporary::begin_temporary(session)?;
             }
-            RoutineStatement::Alter(_, Alteration::Options(options)) => {
-                make_canonical(options, &mut settings)?
-            }
-            _ => {}
         }
-        let checks_body = self.settings.get("check_function_bodies")? == "on";
-        let path = SearchPath::of(settings.path().schemas.clone());
-        let path =
-            checks_body.then(|| path.with_temporary(self.info.path.temporary.clone()).into());
-        let task = move |ddl, mut stop| async move {
-            routine::run(&ddl, statement, path, &mut stop).await
-        };
-        self.change_schema(tag, deadline, task).await
+        RoutineStatement::Alter(_, Alteration::Options(options)) => {
+            make_canonical(options, &mut settings)?
+        }
+        _ => {}
     }
+    let checks_body = session.settings.get("check_function_bodies")? == "on";
+    let path = SearchPath::of(settings.path().schemas.clone());
+    let path = checks_body.then(|| {
+        path.with_temporary(session.info.path.temporary.clone())
+            .into()
+    });
+    let task =
+        move |ddl, mut stop| async move { routine::run(&ddl, statement, path, &mut stop).await };
+    session.change_schema(tag, deadline, task).await
 }
 
 /// Gives `SET` clauses the canonical names and values of their settings, and applies them to `settings`.

@@ -28,67 +28,63 @@ pub(crate) struct Calls {
     memory: Option<Charge>,
 }
 
-impl Session {
-    /// Computes the embedding vector of a text, or NULL for an empty text. Requires the `USAGE` privilege on the model.
-    pub(crate) async fn embed(&self, model: &str, text: &str) -> Result<Value> {
-        let model = self.catalog().model(model)?.clone();
-        model.check_usage(&self.who())?;
-        if text.is_empty() {
-            return Ok(Value::Null);
-        }
-        let mut calls = self.inner.model_calls.take();
-        let of = Some((self.inner.statement_start_us(), model.clone()));
-        if calls.of != of
-            || calls
-                .memory
-                .as_ref()
-                .is_some_and(|own| own.bytes() > KEPT_BYTES_MAX)
-        {
-            (calls.of, calls.vectors, calls.memory) = (of, HashMap::new(), None);
-        }
-        if !calls.vectors.contains_key(text) {
-            let vector = self
-                .embed_with_retries(&mut calls.embedder, &model, text)
-                .await?;
-            let memory = calls
-                .memory
-                .get_or_insert_with(|| Charge::new(self.account()));
-            memory.add(
-                text.len()
-                    + model.options.dimensions as usize * size_of::<f32>()
-                    + size_of::<(String, Value)>(),
-            )?;
-            calls.vectors.insert(text.to_owned(), vector);
-        }
-        let vector = calls.vectors[text].clone();
-        self.inner.model_calls.set(calls);
-        Ok(vector)
+/// Computes the embedding vector of a text, or NULL for an empty text. Requires the `USAGE` privilege on the model.
+pub(crate) async fn embed(session: &Session, model: &str, text: &str) -> Result<Value> {
+    let model = session.catalog().model(model)?.clone();
+    model.check_usage(&session.who())?;
+    if text.is_empty() {
+        return Ok(Value::Null);
     }
+    let mut calls = session.inner.model_calls.take();
+    let of = Some((session.inner.statement_start_us(), model.clone()));
+    if calls.of != of
+        || calls
+            .memory
+            .as_ref()
+            .is_some_and(|own| own.bytes() > KEPT_BYTES_MAX)
+    {
+        (calls.of, calls.vectors, calls.memory) = (of, HashMap::new(), None);
+    }
+    if !calls.vectors.contains_key(text) {
+        let vector = embed_with_retries(session, &mut calls.embedder, &model, text).await?;
+        let memory = calls
+            .memory
+            .get_or_insert_with(|| Charge::new(session.account()));
+        memory.add(
+            text.len()
+                + model.options.dimensions as usize * size_of::<f32>()
+                + size_of::<(String, Value)>(),
+        )?;
+        calls.vectors.insert(text.to_owned(), vector);
+    }
+    let vector = calls.vectors[text].clone();
+    session.inner.model_calls.set(calls);
+    Ok(vector)
+}
 
-    async fn embed_with_retries(
-        &self,
-        embedder: &mut Embedder,
-        model: &Model,
-        text: &str,
-    ) -> Result<Value> {
-        let (runtime, mut attempts) = (&self.worker.runtime, 0);
-        loop {
-            let failure = match embedder
-                .embed(&self.worker, self.claimant(), model, &[text])
-                .await
-            {
-                Ok(vectors) => return Ok(Value::Vector(vectors.concat())),
-                Err(failure) => failure,
-            };
-            let pause_ms =
-                (CONSUMER_BACKOFF_MS_MIN << attempts).max(embedder.retry_after.as_millis() as u64);
-            attempts += 1;
-            if !embedder.is_unavailable || attempts == EMBED_ATTEMPTS || pause_ms > PAUSE_MS_MAX {
-                return Err(failure);
-            }
-            runtime
-                .sleep_until(runtime.now_ns() + pause_ms * 1_000_000)
-                .await;
+async fn embed_with_retries(
+    session: &Session,
+    embedder: &mut Embedder,
+    model: &Model,
+    text: &str,
+) -> Result<Value> {
+    let (runtime, mut attempts) = (&session.worker.runtime, 0);
+    loop {
+        let failure = match embedder
+            .embed(&session.worker, session.claimant(), model, &[text])
+            .await
+        {
+            Ok(vectors) => return Ok(Value::Vector(vectors.concat())),
+            Err(failure) => failure,
+        };
+        let pause_ms =
+            (CONSUMER_BACKOFF_MS_MIN << attempts).max(embedder.retry_after.as_millis() as u64);
+        attempts += 1;
+        if !embedder.is_unavailable || attempts == EMBED_ATTEMPTS || pause_ms > PAUSE_MS_MAX {
+            return Err(failure);
         }
+        runtime
+            .sleep_until(runtime.now_ns() + pause_ms * 1_000_000)
+            .await;
     }
 }

@@ -98,16 +98,14 @@ impl Drop for Isolated<'_> {
     }
 }
 
-impl Session {
-    /// Fails with 0A000 if the running routine is isolated, which means that it may leave no state behind in the session.
-    /// `what` names the refused action.
-    pub(in crate::session) fn check_not_isolated(&self, what: &str) -> Result<()> {
-        if !self.inner.is_isolated.get() {
-            return Ok(());
-        }
-        let message = format!(
-            "{what} is not allowed in a function that runs as a different role than the calling statement"
-        );
-        Err(Failure::new(SqlState::FeatureNotSupported, message))
+/// Fails with 0A000 if the running routine is isolated, which means that it may leave no state behind in the session.
+/// `what` names the refused action.
+pub(in crate::session) fn check_not_isolated(session: &Session, what: &str) -> Result<()> {
+    if !session.inner.is_isolated.get() {
+        return Ok(());
     }
+    let message = format!(
+        "{what} is not allowed in a function that runs as a different role than the calling statement"
+    );
+    Err(Failure::new(SqlState::FeatureNotSupported, message))
 }

@@ -10,8 +10,8 @@
 //! | [`isolated`] | calls that run as another role than the session's current one |
 //! | [`definition`] | the session's part of `CREATE FUNCTION` |
 
-mod calling;
-mod definition;
+pub(super) mod calling;
+pub(super) mod definition;
 pub(super) mod embed;
 mod internal;
 pub(super) mod isolated;
@@ -24,12 +24,14 @@ use nodedb_bridge::account::Charge;
 use nodedb_expr::routine::{Internal, Language, Routine};
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
 
+use super::plpgsql::call::run_plpgsql;
 use super::{Session, services};
 use crate::node::activity::Protocol;
 use crate::node::cancel::Deadline;
 use crate::transaction::Command;
 use crate::transaction::routine_calls::{Invocation, Returned};
 use isolated::Isolated;
+use sql::run_sql;
 
 /// The caller of a SQL routine keeps the arguments, and so does the statement of its body.
 const ARGUMENT_COPIES: usize = 2;
@@ -99,11 +101,16 @@ impl Session {
         let may_commit = may_commit && !scope.has_changes();
         let session = &mut *scope.session;
         match routine.language {
-            Language::Sql => Box::pin(session.run_sql(&call.callee, call.arguments)).await,
-            Language::PlPgSql => Box::pin(session.run_plpgsql(call, may_commit)).await,
+            Language::Sql => Box::pin(run_sql(session, &call.callee, call.arguments)).await,
+            Language::PlPgSql => Box::pin(run_plpgsql(session, call, may_commit)).await,
             Language::Internal(function) => {
-                let value =
-                    Box::pin(session.run_internal(function, &call.arguments, deadline)).await;
+                let value = Box::pin(internal::run_internal(
+                    session,
+                    function,
+                    &call.arguments,
+                    deadline,
+                ))
+                .await;
                 value.map(Returned::Value)
             }
         }

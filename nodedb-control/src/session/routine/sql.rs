@@ -18,104 +18,107 @@ use crate::session::Session;
 use crate::session::execution::Execution;
 use crate::transaction::routine_calls::Returned;
 
-impl Session {
-    pub(super) async fn run_sql(
-        &mut self,
-        callee: &Callee,
-        arguments: Vec<Value>,
-    ) -> Result<Returned> {
-        let routine = &callee.routine;
-        let context = |place: &str, failure: Failure| {
-            let line = format!("SQL function \"{}\" {place}", routine.name);
-            failure.without_position().with_context(line)
-        };
-        let at_startup = |failure| context("during startup", failure);
-        let statements = routine.statements().map_err(at_startup)?;
-        if statements.is_empty() && !callee.returns_void() {
-            self.conversion(callee, None).map_err(at_startup)?;
-        }
-        let mut values = Vec::new();
-        for (at, parsed) in statements.iter().enumerate() {
-            let is_result = at + 1 == statements.len() && !callee.returns_void();
-            let run = async {
-                let mut execution = self
-                    .run_statement(
-                        &Variables::of_callee(callee, is_result)?,
-                        parsed,
-                        &arguments,
-                    )
-                    .await?;
-                if is_result {
-                    return self.result(callee, execution).await;
-                }
-                while execution.next().await?.is_some() {}
-                Ok(Vec::new())
-            };
-            values = run
-                .await
-                .map_err(|failure| context(&format!("statement {}", at + 1), failure))?;
-        }
-        Ok(match routine.returns_set {
-            true => Returned::Set(values),
-            false => Returned::Value(values.pop().unwrap_or(Value::Null)),
-        })
+pub(super) async fn run_sql(
+    session: &mut Session,
+    callee: &Callee,
+    arguments: Vec<Value>,
+) -> Result<Returned> {
+    let routine = &callee.routine;
+    let context = |place: &str, failure: Failure| {
+        let line = format!("SQL function \"{}\" {place}", routine.name);
+        failure.without_position().with_context(line)
+    };
+    let at_startup = |failure| context("during startup", failure);
+    let statements = routine.statements().map_err(at_startup)?;
+    if statements.is_empty() && !callee.returns_void() {
+        conversion(session, callee, None).map_err(at_startup)?;
     }
-
-    async fn run_statement(
-        &mut self,
-        variables: &Arc<nodedb_query::Variables>,
-        parsed: &Arc<Parsed>,
-        arguments: &[Value],
-    ) -> Result<Execution> {
-        if matches!(parsed.statement, Statement::Transaction(_)) {
-            let message = format!("{} is not allowed in an SQL function", parsed.syntax.tag);
-            return Err(Failure::new(SqlState::FeatureNotSupported, message));
-        }
-        let prepared = self.prepare_inner(parsed, variables).await?;
-        self.run_inner(&prepared, &prepared.arguments(arguments)?)
+    let mut values = Vec::new();
+    for (at, parsed) in statements.iter().enumerate() {
+        let is_result = at + 1 == statements.len() && !callee.returns_void();
+        let run = async {
+            let mut execution = run_statement(
+                session,
+                &Variables::of_callee(callee, is_result)?,
+                parsed,
+                &arguments,
+            )
+            .await?;
+            if is_result {
+                return result(session, callee, execution).await;
+            }
+            while execution.next().await?.is_some() {}
+            Ok(Vec::new())
+        };
+        values = run
             .await
+            .map_err(|failure| context(&format!("statement {}", at + 1), failure))?;
     }
+    Ok(match routine.returns_set {
+        true => Returned::Set(values),
+        false => Returned::Value(values.pop().unwrap_or(Value::Null)),
+    })
+}
 
-    /// The rows of the last statement as values of the result type: all of them for a set, otherwise the first.
-    async fn result(&self, callee: &Callee, mut execution: Execution) -> Result<Vec<Value>> {
-        let conversion = self.conversion(callee, execution.columns.as_deref())?;
-        let conversion = conversion.map(std::sync::Arc::new);
-        let computer = Computer::new(self.worker.clone(), self.deadline());
-        let (mut values, mut memory) = (Vec::new(), Charge::new(self.inner.account()?));
-        while let Some(batch) = execution.next().await? {
-            let rows = match callee.routine.returns_set {
-                true => batch,
-                false => batch.slice(0, batch.num_rows().min(1)),
-            };
-            let rows: RecordBatch = match &conversion {
-                Some(conversion) => computer.project(conversion, rows).await?,
-                None => rows,
-            };
-            memory.add(rows.get_array_memory_size() + rows.num_rows() * size_of::<Value>())?;
-            for row in 0..rows.num_rows() {
-                values.push(value_at(rows.column(0), row, &callee.returns)?);
-            }
-            if !callee.routine.returns_set && !values.is_empty() {
-                break;
-            }
-        }
-        Ok(values)
+async fn run_statement(
+    session: &mut Session,
+    variables: &Arc<nodedb_query::Variables>,
+    parsed: &Arc<Parsed>,
+    arguments: &[Value],
+) -> Result<Execution> {
+    if matches!(parsed.statement, Statement::Transaction(_)) {
+        let message = format!("{} is not allowed in an SQL function", parsed.syntax.tag);
+        return Err(Failure::new(SqlState::FeatureNotSupported, message));
     }
+    let prepared = session.prepare_inner(parsed, variables).await?;
+    session
+        .run_inner(&prepared, &prepared.arguments(arguments)?)
+        .await
+}
 
-    /// What makes a result of a row of these columns; `None` if the only column is that already.
-    fn conversion(
-        &self,
-        callee: &Callee,
-        columns: Option<&[ResultColumn]>,
-    ) -> Result<Option<Projection>> {
-        if matches!(columns, Some([only]) if only.data_type == callee.returns) {
-            return Ok(None);
-        }
-        let context = BindContext {
-            catalog: self.session_catalog(self.catalog()),
-            session: &self.info,
-            text: "",
+/// The rows of the last statement as values of the result type: all of them for a set, otherwise the first.
+async fn result(
+    session: &Session,
+    callee: &Callee,
+    mut execution: Execution,
+) -> Result<Vec<Value>> {
+    let conversion = conversion(session, callee, execution.columns.as_deref())?;
+    let conversion = conversion.map(std::sync::Arc::new);
+    let computer = Computer::new(session.worker.clone(), session.deadline());
+    let (mut values, mut memory) = (Vec::new(), Charge::new(session.inner.account()?));
+    while let Some(batch) = execution.next().await? {
+        let rows = match callee.routine.returns_set {
+            true => batch,
+            false => batch.slice(0, batch.num_rows().min(1)),
         };
-        nodedb_query::result_of(callee, columns, &context).map(Some)
+        let rows: RecordBatch = match &conversion {
+            Some(conversion) => computer.project(conversion, rows).await?,
+            None => rows,
+        };
+        memory.add(rows.get_array_memory_size() + rows.num_rows() * size_of::<Value>())?;
+        for row in 0..rows.num_rows() {
+            values.push(value_at(rows.column(0), row, &callee.returns)?);
+        }
+        if !callee.routine.returns_set && !values.is_empty() {
+            break;
+        }
     }
+    Ok(values)
+}
+
+/// What makes a result of a row of these columns; `None` if the only column is that already.
+fn conversion(
+    session: &Session,
+    callee: &Callee,
+    columns: Option<&[ResultColumn]>,
+) -> Result<Option<Projection>> {
+    if matches!(columns, Some([only]) if only.data_type == callee.returns) {
+        return Ok(None);
+    }
+    let context = BindContext {
+        catalog: session.session_catalog(session.catalog()),
+        session: &session.info,
+        text: "",
+    };
+    nodedb_query::result_of(callee, columns, &context).map(Some)
 }
