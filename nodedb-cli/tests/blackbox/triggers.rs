@@ -259,3 +259,49 @@ fn a_trigger_goes_with_its_temporary_function_after_a_kill() {
         assert_eq!(inserted.expect("inserts"), 1);
     });
 }
+
+/// The CPU time of a process's threads whose names begin with `prefix`, in clock ticks.
+fn thread_ticks(pid: u32, prefix: &str) -> u64 {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the threads");
+    let ticks = |stat: String| {
+        let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
+        // The user and the system time are the 12th and 13th field after the name.
+        let times = fields.split_whitespace().skip(11).take(2);
+        let total: u64 = times.filter_map(|time| time.parse::<u64>().ok()).sum();
+        name.starts_with(prefix).then_some(total)
+    };
+    let stats = threads
+        .flatten()
+        .filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+    stats.filter_map(ticks).sum()
+}
+
+/// E1.
+#[tokio::test]
+async fn a_busy_async_trigger_takes_no_time_from_the_control_workers() {
+    let folder = Folder::new("trigger-threads");
+    let server = start(folder.path(), 2);
+    let client = server.connect().await;
+    run(
+        &client,
+        "CREATE TABLE work (n INT);
+         CREATE FUNCTION spin() RETURNS trigger LANGUAGE plpgsql AS $$
+         DECLARE total BIGINT := 0;
+         BEGIN
+           FOR i IN 1..20000 LOOP total := total + i; END LOOP;
+           RETURN NULL;
+         END $$;
+         CREATE TRIGGER spin AFTER INSERT ON work FOR EACH ROW ASYNC EXECUTE FUNCTION spin()",
+    )
+    .await;
+    let ticks = |prefix| thread_ticks(server.pid(), prefix);
+    let before = ticks("ndb-control");
+    let mut all = 0;
+    while all < 100 {
+        run(&client, "INSERT INTO work SELECT generate_series(1, 10)").await;
+        run(&client, "WAIT FOR CONSUMER").await;
+        all = ticks("ndb-control") - before + ticks("ndb-services");
+    }
+    let of_control = ticks("ndb-control") - before;
+    assert!(of_control < all / 2, "{of_control} of {all} ticks");
+}

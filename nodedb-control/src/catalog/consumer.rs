@@ -57,7 +57,7 @@ impl Kind {
         }
     }
 
-    /// Whether a task of `session::consumer` runs this kind of consumer. A statement can wait only for such consumers.
+    /// Whether a task of `nodedb_services::consumer` runs this kind of consumer. A statement can wait only for such consumers.
     pub fn has_task(self) -> bool {
         match self {
             Kind::Trigger | Kind::View | Kind::Webhook | Kind::Embedding => true,

@@ -1,7 +1,7 @@
 //! Consumer groups as data: their definition, and their positions in `sys.group_positions`.
 //!
 //! A group has one position row for each partition of its topic, or one for its change stream. A member holds the lock
-//! of that row from its read until its transaction ends (`session::group`).
+//! of that row from its read until its transaction ends (`nodedb_services::group`).
 
 use std::sync::Arc;
 

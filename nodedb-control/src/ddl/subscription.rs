@@ -1,4 +1,4 @@
-//! `CREATE SUBSCRIPTION`, `ALTER SUBSCRIPTION` and `DROP SUBSCRIPTION`. `session::sync::subscription` does the work.
+//! `CREATE SUBSCRIPTION`, `ALTER SUBSCRIPTION` and `DROP SUBSCRIPTION`. `nodedb_services::sync` does the work.
 //!
 //! As in PostgreSQL, they are for superusers. So the server may be at any address, also a private one.
 

@@ -20,7 +20,7 @@ use nodedb_bridge::wiring::WorkerEnds;
 use nodedb_types::limits::CONNECTIONS_MAX;
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::runtime::LocalOptions;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::{STACK_BYTES, TokioRuntime, pump};
@@ -48,16 +48,34 @@ pub struct PoolConfig {
 }
 
 struct Member {
-    jobs: mpsc::Sender<Job>,
+    jobs: mpsc::Sender<(Job, Busy)>,
     load: Arc<Load>,
 }
 
-/// Sessions and other jobs that a worker has.
-#[derive(Default)]
+/// Counts sessions and other jobs.
 struct Load {
+    /// Those of one worker.
     jobs: AtomicUsize,
-    /// The last of them has ended.
-    none_left: Notify,
+    /// Those of all workers. No worker ends before it is 0, because a job of another may wait for one of its commits.
+    all: watch::Sender<usize>,
+}
+
+/// Counts a job for as long as it lives, also when it panics.
+struct Busy(Arc<Load>);
+
+impl Busy {
+    fn new(load: &Arc<Load>) -> Busy {
+        load.jobs.fetch_add(1, Ordering::Relaxed);
+        load.all.send_modify(|all| *all += 1);
+        Busy(load.clone())
+    }
+}
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        self.0.jobs.fetch_sub(1, Ordering::Relaxed);
+        self.0.all.send_modify(|all| *all -= 1);
+    }
 }
 
 /// A handle for submitting jobs to the workers. Clones refer to the same workers.
@@ -67,9 +85,9 @@ pub struct Pool {
     event: Arc<[Member]>,
 }
 
-/// What a worker does besides its jobs.
+/// The kind of a worker, with its end of a channel that closes when all workers but the first have ended.
 enum Duty {
-    /// The first control worker answers the cores' upcalls, so it ends last. The channel closes when the others have ended.
+    /// The first control worker. It answers the cores' upcalls and makes the node's last writes, so it ends last.
     First(mpsc::Receiver<Infallible>),
     Control(mpsc::Sender<Infallible>),
     Event(mpsc::Sender<Infallible>),
@@ -95,9 +113,13 @@ pub fn start(
     let control_workers = ends.len() - config.event_workers;
     let (running, ended) = mpsc::channel(1);
     let mut ended = Some(ended);
+    let all = watch::Sender::new(0);
     for (index, ends) in ends.into_iter().enumerate() {
         let (tx, jobs) = mpsc::channel(CONNECTIONS_MAX);
-        let load = Arc::new(Load::default());
+        let load = Arc::new(Load {
+            jobs: AtomicUsize::new(0),
+            all: all.clone(),
+        });
         members.push(Member {
             jobs: tx,
             load: load.clone(),
@@ -151,17 +173,17 @@ impl Pool {
     }
 
     fn submit_to(member: &Member, job: Job) -> Result<()> {
-        member.load.jobs.fetch_add(1, Ordering::Relaxed);
-        member.jobs.try_send(job).map_err(|error| {
-            member.load.jobs.fetch_sub(1, Ordering::Relaxed);
-            match error {
+        let busy = Busy::new(&member.load);
+        member
+            .jobs
+            .try_send((job, busy))
+            .map_err(|error| match error {
                 mpsc::error::TrySendError::Full(_) => Failure::new(
                     SqlState::TooManyConnections,
                     "sorry, too many clients already",
                 ),
                 mpsc::error::TrySendError::Closed(_) => shutdown::stopping(),
-            }
-        })
+            })
     }
 }
 
@@ -181,7 +203,7 @@ fn run(
     node: Arc<Node>,
     snapshots: &Arc<Snapshots>,
     config: PoolConfig,
-    mut jobs: mpsc::Receiver<Job>,
+    mut jobs: mpsc::Receiver<(Job, Busy)>,
     load: Arc<Load>,
     duty: Duty,
 ) {
@@ -235,12 +257,12 @@ fn run(
         loop {
             tokio::select! {
                 job = jobs.recv() => {
-                    let Some(job) = job else {
+                    let Some((job, busy)) = job else {
                         // The listeners have closed; the sessions are still to be told.
                         (&mut stopping).await;
                         break;
                     };
-                    let (work, busy) = (job(worker.clone()), Busy(load.clone()));
+                    let work = job(worker.clone());
                     worker.runtime.spawn(Box::pin(async move {
                         let _busy = busy;
                         cancel::until_terminated(work).await;
@@ -271,9 +293,8 @@ async fn stop(node: &Node, load: &Load) {
     let shutdown = &node.shutdown;
     shutdown.reached(Stage::Stopping).await;
     let none_left = async {
-        while load.jobs.load(Ordering::SeqCst) > 0 {
-            load.none_left.notified().await;
-        }
+        // It fails only without a sender, and `load` has one.
+        let _ = load.all.subscribe().wait_for(|all| *all == 0).await;
     };
     let mut none_left = pin!(none_left);
     // reason: a statement may run for long, and a client may not read.
@@ -291,16 +312,5 @@ async fn stop(node: &Node, load: &Load) {
         shutdown.advance(Stage::Over);
         // reason: as above; what was not said by then is not said.
         let _ = timeout(FAREWELL, &mut none_left).await;
-    }
-}
-
-/// Counts a job for as long as it lives, also when it panics.
-struct Busy(Arc<Load>);
-
-impl Drop for Busy {
-    fn drop(&mut self) {
-        if self.0.jobs.fetch_sub(1, Ordering::SeqCst) == 1 {
-            self.0.none_left.notify_one();
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! `EMBED (column) USING model` on a vector column, and what other schema changes do to it.
 //!
 //! An embedding names its columns by position and its model by id, so renames do not concern it. Its consumer is in
-//! `session::consumer::embedding`.
+//! `nodedb_services::embedding`.
 
 use std::sync::Arc;
 
