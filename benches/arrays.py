@@ -14,15 +14,13 @@ import os
 import random
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
 
 import numpy as np
 import psycopg
 
-sys.path.insert(0, os.path.join(os.path.dirname(__file__), "..", "oracles"))
-from server import Server  # noqa: E402
+from harness import Server
 
 SLICES_PER_ROUND = 40
 SCANS_PER_ROUND = 3
@@ -107,8 +105,7 @@ def main():
     with tempfile.TemporaryDirectory(prefix="ndb-grid-") as folder:
         server = Server(args.ndb, f"{folder}/data", args.cores)
         try:
-            host, port = server.pg.split(":")
-            connection = psycopg.connect(host=host, port=port, user="nodedb", dbname="nodedb", autocommit=True)
+            connection = psycopg.connect(server.url(), autocommit=True)
             connection.execute(f"CREATE ARRAY grid DIMS (x INT [0..{last}], y INT [0..{last}]) ATTRS (v FLOAT8) "
                                f"TILE_EXTENTS ({args.tile}, {args.tile}) WITH (dense = true)")
             began = time.monotonic()

@@ -13,12 +13,13 @@ import argparse
 import os
 import random
 import shutil
-import signal
 import statistics
 import string
 import subprocess
 import tempfile
 import time
+
+from harness import Server
 
 # psql and drivers encrypt the connection if the server can; the figures are for plain ones.
 os.environ["PGSSLMODE"] = "disable"
@@ -26,44 +27,22 @@ os.environ["PGSSLMODE"] = "disable"
 TICK = os.sysconf("SC_CLK_TCK")
 
 
-def start(binary, folder):
-    begin = time.perf_counter()
-    server = subprocess.Popen([binary, "serve", "--data-dir", folder, "--pg-port", "0", "--http-port", "0",
-                               "--native-port", "0"], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-    if not any(line.startswith("ready ") for line in server.stdout):
-        raise SystemExit("the server did not become ready")
-    return server, (time.perf_counter() - begin) * 1e3
-
-
-def stop(server):
-    server.send_signal(signal.SIGTERM)
-    server.wait()
-
-
 def ticks(pid):
     text = open(f"/proc/{pid}/stat").read()
     return sum(map(int, text[text.rindex(")") + 2:].split()[11:13]))
 
 
-def memory_mib(pid, field):
-    line = next(line for line in open(f"/proc/{pid}/status") if line.startswith(field))
-    return int(line.split()[1]) / 1024
-
-
 def rows_on_disk(binary, folder):
     """Megabytes that a million rows take: rows and indexes, and all files."""
-    server = subprocess.Popen([binary, "serve", "--data-dir", folder, "--pg-port", "0", "--http-port", "0",
-                               "--native-port", "0"], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-    ready = next(line for line in server.stdout if line.startswith("ready "))
-    host, port = ready.split("pg=")[1].split()[0].split(":")
-    psql = ["psql", "-X", "-q", "-v", "ON_ERROR_STOP=1", "-h", host, "-p", port, "-d", "nodedb", "-c"]
+    server = Server(binary, folder)
+    psql = ["psql", "-X", "-q", "-v", "ON_ERROR_STOP=1", "-d", server.url(), "-c"]
     subprocess.run([*psql, "CREATE TABLE t (id BIGINT PRIMARY KEY, n INT, s TEXT)"], check=True)
     letters = random.Random(1)
     for part in range(4):
         rows = (f"{i}\t{letters.randrange(1 << 31)}\t{''.join(letters.choices(string.ascii_letters, k=60))}\n"
                 for i in range(part * 250_000, (part + 1) * 250_000))
         subprocess.run([*psql, "COPY t FROM STDIN"], input="".join(rows), text=True, check=True)
-    stop(server)
+    server.stop()
     size = {at: sum(os.stat(f"{at}/{name}").st_blocks * 512 for name in names) / 1e6
             for at, _, names in os.walk(folder)}
     return size[f"{folder}/store"], sum(size.values())
@@ -80,23 +59,21 @@ def main():
     try:
         fresh, again = [], []
         for i in range(args.starts):
-            server, ms = start(args.ndb, f"{folder}/data{i}")
-            fresh.append(ms)
-            stop(server)
-            server, ms = start(args.ndb, f"{folder}/data{i}")
-            again.append(ms)
-            stop(server)
+            for times in (fresh, again):
+                server = Server(args.ndb, f"{folder}/data{i}")
+                times.append(server.ready_s * 1e3)
+                server.stop()
         rows.append(("ready, fresh directory", f"{statistics.median(fresh):.0f} ms", "100 ms"))
         rows.append(("ready, existing empty directory", f"{statistics.median(again):.0f} ms", "100 ms"))
-        server, _ = start(args.ndb, f"{folder}/idle")
+        server = Server(args.ndb, f"{folder}/idle")
         # What starting leaves to be done, such as prewriting the log, is over by then.
         time.sleep(3)
-        rows.append(("resident memory, empty", f"{memory_mib(server.pid, 'VmRSS'):.1f} MiB", "60 MiB"))
+        rows.append(("resident memory, empty", f"{server.status('VmRSS') / 1024:.1f} MiB", "60 MiB"))
         before, begin = ticks(server.pid), time.perf_counter()
         time.sleep(args.seconds)
         share = (ticks(server.pid) - before) / TICK / (time.perf_counter() - begin)
         rows.append((f"processor, idle, {args.seconds:.0f} s", f"{share * 100:.2f} %", "1 %"))
-        stop(server)
+        server.stop()
         begin = time.perf_counter()
         subprocess.run([args.ndb, "demo", "--data-dir", f"{folder}/demo"], check=True, stdin=subprocess.DEVNULL,
                        stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)

@@ -9,6 +9,7 @@ are the time of each step and the most memory that the server has had. The exit 
 wrong or that memory is above the limit. Needs psycopg, pyarrow and numpy.
 """
 import argparse
+import os
 import re
 import struct
 import sys
@@ -19,8 +20,10 @@ import numpy as np
 import psycopg
 import pyarrow.parquet
 
-from at_rest import memory_mib
-from under_load import Server
+from harness import Server
+
+# Drivers encrypt the connection if the server can; the figures are for plain ones.
+os.environ["PGSSLMODE"] = "disable"
 
 TABLE = """CREATE TABLE p (id BIGINT PRIMARY KEY, rank BIGINT, body TEXT, location GEOMETRY, embedding VECTOR(384))
 WITH (engine = '{}')"""
@@ -109,19 +112,15 @@ class Run:
 
     def start(self):
         settings = ["--memory", f"{self.args.memory_mb}MB", *self.args.serve_args.split()]
-        self.server = Server(self.args.ndb, self.folder, settings)
-        self.connection = psycopg.connect(f"host=127.0.0.1 port={self.server.pg} user=bench dbname=nodedb",
+        self.server = Server(self.args.ndb, f"{self.folder}/data", options=settings)
+        self.connection = psycopg.connect(self.server.url(role="bench"),
                                           autocommit=True)
         self.connection.execute("SET vector_recall = 1")
-
-    def kill(self):
-        self.server.process.kill()
-        self.server.process.wait()
 
     def step(self, name, work, expected=None):
         begin = time.perf_counter()
         is_right = work() == expected
-        seconds, peak = time.perf_counter() - begin, memory_mib(self.server.process.pid, "VmHWM")
+        seconds, peak = time.perf_counter() - begin, self.server.status("VmHWM") / 1024
         print(f"| {name}{'' if is_right else ': WRONG'} | {seconds:.3f} | {peak:.0f} |", flush=True)
         self.is_right &= is_right and peak <= self.args.memory_mb
 
@@ -160,12 +159,12 @@ def main():
             run.step("count", lambda: run.column("SELECT count(*) FROM p"), [len(rows.ids)])
             run.ask(rows)
             run.step("10,000 deletions and 5,000 updates", lambda: rows.change(run.connection))
-            run.kill()
+            run.server.kill()
             run.step("start after kill -9", run.start)
             run.ask(rows)
             run.step("CHECK COLLECTION", lambda: run.column("CHECK COLLECTION p"), [])
         finally:
-            run.kill()
+            run.server.kill()
     sys.exit(0 if run.is_right else 1)
 
 

@@ -25,7 +25,7 @@ QUERIES = {
 }
 
 
-class Server:
+class TimedConnection:
     def __init__(self, url):
         self.engine = create_engine(url.replace("postgres://", "postgresql+psycopg://"), isolation_level="AUTOCOMMIT")
         self.seconds = 0
@@ -51,7 +51,7 @@ class Server:
 
 
 def main():
-    servers = [Server(url) for url in sys.argv[1:3]]
+    servers = [TimedConnection(url) for url in sys.argv[1:3]]
     for server in servers:
         server.fill()
     print(f"{'':16}{'first':>8}{'NodeDB':>8}{'PostgreSQL':>12}{'ratio':>7}")

@@ -13,17 +13,13 @@ starts PostgreSQL as the user `postgres`.
 """
 import argparse
 import contextlib
-import os
 import re
-import shutil
-import signal
-import socket
 import statistics
 import subprocess
-import tempfile
 import time
 
-from peer_postgres import INSERT, NodeDb, address, cpu_seconds, pg_tool, psql
+from harness import LocalCluster, pg_tool
+from peer_postgres import INSERT, MeasuredServer, address, cpu_seconds, measured_postgres, psql
 
 CLIENTS = 32
 NODES = 3
@@ -44,27 +40,13 @@ def wait_for(server, sql, expected):
         time.sleep(0.2)
 
 
-def start(stack, command, **arguments):
-    """Starts a process that SIGINT stops when the stack is closed."""
-    process = subprocess.Popen(command, stderr=subprocess.DEVNULL, **arguments)
-    stack.callback(process.wait)
-    stack.callback(process.send_signal, signal.SIGINT)
-    return process
-
-
 class Cluster:
     name, database, user = "NodeDB, three nodes", "nodedb", "nodedb"
 
     def __init__(self, stack, binary):
-        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="peer-ndb-"))
-        command = [binary, "cluster", "local", "--nodes", str(NODES), "--dir", f"{folder}/cluster"]
-        process = start(stack, command, stdout=subprocess.PIPE, text=True)
-        ready = (line for line in process.stdout if line.startswith("ready "))
-        lines = [line for _, line in zip(range(NODES), ready)]
-        if len(lines) < NODES:
-            raise SystemExit("the cluster did not become ready")
-        self.pids = [int(re.search(r"pid=(\d+)", line)[1]) for line in lines]
-        self.port = re.search(r"pg=\S+:(\d+)", lines[0])[1]
+        nodes = stack.enter_context(LocalCluster(binary, NODES)).nodes
+        self.pids = [int(node["pid"]) for node in nodes]
+        self.port = nodes[0]["pg"].rsplit(":", 1)[1]
         wait_for(self, "SELECT count(*) FROM ndb_nodes WHERE role <> 'learner'", str(NODES))
         self.port = ask(self, "SELECT pg FROM ndb_nodes WHERE role = 'leader'").rsplit(":", 1)[1]
 
@@ -73,36 +55,18 @@ class Standbys:
     name, database, user = "PostgreSQL 15, two standbys", "postgres", "postgres"
 
     def __init__(self, stack):
-        self.stack, self.pids = stack, []
-        self.folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="peer-pg-"))
-        self.as_user = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"] if os.getuid() == 0 else []
-        if self.as_user:
-            shutil.chown(self.folder, "postgres", "postgres")
-        self.run("initdb", "-D", "primary", "-U", "postgres", "-A", "trust")
-        self.port = self.serve("primary", "-c", "synchronous_standby_names=ANY 1 (one, two)")
-        wait_for(self, "SELECT 1", "1")
-        for name in ("one", "two"):
-            self.run("pg_basebackup", *address(self), "-D", name, "--write-recovery-conf", "--checkpoint=fast")
-            self.serve(name)
-        wait_for(self, "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'", "2")
-
-    def run(self, tool, *arguments):
-        subprocess.run([*self.as_user, pg_tool(tool), *arguments], check=True, stdout=subprocess.DEVNULL, cwd=self.folder)
-
-    def serve(self, name, *settings):
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = str(free.getsockname()[1])
-        command = [*self.as_user, pg_tool("postgres"), "-D", name, "-p", port, "-k", self.folder, *settings]
+        quorum = "synchronous_standby_names=ANY 1 (one, two)"
+        primary = stack.enter_context(measured_postgres(quorum, "cluster_name=primary"))
+        self.port, self.pids = primary.port, [primary.pid]
         # A standby reports its cluster_name to the primary.
-        command += ["-c", "shared_buffers=256MB", "-c", "listen_addresses=127.0.0.1", "-c", f"cluster_name={name}"]
-        self.pids.append(start(self.stack, command, cwd=self.folder).pid)
-        return port
+        for name in ("one", "two"):
+            self.pids.append(stack.enter_context(measured_postgres(f"cluster_name={name}", primary=primary)).pid)
+        wait_for(self, "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'", "2")
 
 
 def single(stack, name, binary):
-    server = NodeDb(binary, ["--log-level", "error"])
-    stack.callback(server.stop)
-    server.name, server.pids = name, [server.process.pid]
+    server = stack.enter_context(MeasuredServer(binary, ["--log-level", "error"]))
+    server.name, server.pids = name, [server.pid]
     return server
 
 

@@ -13,7 +13,6 @@ import argparse
 import math
 import os
 import resource
-import signal
 import statistics
 import tempfile
 import time
@@ -21,7 +20,7 @@ import time
 import duckdb
 import psycopg
 
-from peer_postgres import NodeDb, Postgres, cpu_seconds
+from peer_postgres import MeasuredServer, measured_postgres, cpu_seconds
 
 # CPU time has ticks of 10 ms, so a question is repeated for so many seconds in one measurement.
 SECONDS_MIN = 0.5
@@ -42,8 +41,8 @@ def own_cpu():
     return usage.ru_utime + usage.ru_stime
 
 
-class Server:
-    """NodeDB or PostgreSQL."""
+class Client:
+    """A connection to NodeDB or PostgreSQL."""
 
     def __init__(self, server):
         self.server, self.name = server, server.name
@@ -51,7 +50,7 @@ class Server:
                                           dbname=server.database, autocommit=True)
 
     def cpu(self):
-        return cpu_seconds(self.server.process.pid)
+        return cpu_seconds(self.server.pid)
 
     def ask(self, text):
         return self.connection.execute(text).fetchall()
@@ -132,9 +131,8 @@ def wait_until_idle(peer):
 
 def size_at_rest(server):
     """Bytes that the files take once the server has stopped, which makes a checkpoint."""
-    server.process.send_signal(signal.SIGTERM)
-    server.process.wait()
-    paths = [os.path.join(root, name) for root, _, names in os.walk(server.dir) for name in names]
+    server.stop()
+    paths = [os.path.join(root, name) for root, _, names in os.walk(server.data_dir) for name in names]
     return sum(os.stat(path).st_blocks * 512 for path in paths)
 
 
@@ -145,19 +143,19 @@ def main():
     parser.add_argument("--peer", choices=["duckdb", "postgres"], required=True)
     parser.add_argument("--rounds", type=int, default=5)
     args = parser.parse_args()
-    servers = [NodeDb(args.ndb, [])]
+    servers = [MeasuredServer(args.ndb)]
     try:
         with tempfile.TemporaryDirectory() as folder:
             path = os.path.join(folder, "t.csv")
             duckdb.execute(f"COPY (FROM '{args.telemetry}') TO '{path}' (FORMAT csv, HEADER false)")
-            own = Server(servers[0])
+            own = Client(servers[0])
             if args.peer == "duckdb":
                 peer = Duck(folder)
                 loaded(own, path, " WITH (engine = 'columnar')")
                 loaded(peer, path)
             else:
-                servers.append(Postgres())
-                peer = Server(servers[1])
+                servers.append(measured_postgres())
+                peer = Client(servers[1])
                 loaded(own, path)
                 loaded(peer, path)
                 peer.connection.execute("VACUUM ANALYZE t")
@@ -169,7 +167,7 @@ def main():
                 print(f"{ours / 1e6:.0f} MB with the log, {peer.name} {theirs / 1e6:.0f} MB: {ours / theirs:.2f}")
     finally:
         for server in servers:
-            server.stop()
+            server.close()
 
 
 if __name__ == "__main__":

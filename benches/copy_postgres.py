@@ -21,7 +21,8 @@ import subprocess
 import tempfile
 import time
 
-from peer_postgres import NodeDb, Postgres, address, cpu_seconds, pg_tool, psql
+from harness import pg_tool
+from peer_postgres import MeasuredServer, measured_postgres, address, cpu_seconds, psql
 
 AFTERWARDS = 3
 TABLE = "CREATE TABLE load (id BIGINT PRIMARY KEY, number INT, letters TEXT)"
@@ -51,13 +52,13 @@ def load(server, path, options):
     psql(server, "DROP TABLE IF EXISTS load")
     psql(server, TABLE)
     time.sleep(AFTERWARDS)
-    before, began = cpu_seconds(server.process.pid), time.monotonic()
+    before, began = cpu_seconds(server.pid), time.monotonic()
     with open(path, "rb") as file:
         subprocess.run([pg_tool("psql"), *address(server), "-d", server.database, "-q", "-v", "ON_ERROR_STOP=1",
                         "-c", f"COPY load FROM STDIN{options}"], check=True, stdin=file)
-    took, cpu = time.monotonic() - began, cpu_seconds(server.process.pid) - before
+    took, cpu = time.monotonic() - began, cpu_seconds(server.pid) - before
     time.sleep(AFTERWARDS)
-    return took, cpu, cpu_seconds(server.process.pid) - before
+    return took, cpu, cpu_seconds(server.pid) - before
 
 
 def main():
@@ -72,7 +73,7 @@ def main():
         (write_binary if args.binary else write_text)(file, make_rows(args.rows))
         file.flush()
         print(f"{args.rows:,} rows, {os.path.getsize(file.name) / 1e6:.0f} MB", flush=True)
-        servers = [NodeDb(args.ndb, args.serve_args.split()), Postgres()]
+        servers = [MeasuredServer(args.ndb, args.serve_args.split()), measured_postgres()]
         runs = {server.name: [] for server in servers}
         try:
             for _ in range(args.pairs):
@@ -82,7 +83,7 @@ def main():
                     print(f"{server.name}: {took:.2f} s, CPU {cpu:.2f} s, {later:.2f} s", flush=True)
         finally:
             for server in servers:
-                server.stop()
+                server.close()
     print("| server | seconds | CPU seconds | … with 3 s afterwards |")
     print("|---|---|---|---|")
     for name, rows in runs.items():

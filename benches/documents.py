@@ -21,7 +21,8 @@ import time
 import psycopg
 import pyarrow.parquet as parquet
 
-from peer_postgres import NodeDb, Postgres, address, cpu_seconds, pg_tool, psql
+from harness import pg_tool
+from peer_postgres import MeasuredServer, measured_postgres, address, cpu_seconds, psql
 
 AFTERWARDS = 1
 LEFT_OUT = ("embedding", "location", "lat", "lon")
@@ -51,11 +52,11 @@ def write(path, atlas, rows):
 
 def measured(server, run):
     """Seconds and CPU seconds."""
-    before, began = cpu_seconds(server.process.pid), time.monotonic()
+    before, began = cpu_seconds(server.pid), time.monotonic()
     run()
     took = time.monotonic() - began
     time.sleep(AFTERWARDS)
-    return took, cpu_seconds(server.process.pid) - before
+    return took, cpu_seconds(server.pid) - before
 
 
 def copy(server, target, path):
@@ -71,7 +72,7 @@ def main():
     parser.add_argument("--rows", type=int, default=1_000_000)
     parser.add_argument("--rounds", type=int, default=5)
     args = parser.parse_args()
-    own, peer = servers = [NodeDb(args.ndb, []), Postgres()]
+    own, peer = servers = [MeasuredServer(args.ndb), measured_postgres()]
     try:
         with tempfile.TemporaryDirectory() as folder:
             path = os.path.join(folder, "docs.copy")
@@ -104,7 +105,7 @@ def main():
             print(f"| {name} | {cpu:.3f} | {peer_cpu:.3f} | {ratio:.1f} × | {peer_took / took:.1f} × |", flush=True)
     finally:
         for server in servers:
-            server.stop()
+            server.close()
 
 
 if __name__ == "__main__":

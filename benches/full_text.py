@@ -17,19 +17,16 @@ The file has one JSON object on each line, with `title` and `body`.
 import argparse
 import itertools
 import json
-import os
 import random
 import re
 import statistics
-import sys
 import tempfile
 import time
 
 import psycopg
 import tantivy
 
-sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "oracles"))
-from server import Server  # noqa: E402
+from harness import Server
 
 K = 10
 # The filter admits one of so many groups.
@@ -39,11 +36,10 @@ STOP_WORDS = set("a an and are as at be but by for if in into is it no not of on
 WORKLOADS = [("OR", " OR ", False), ("AND", " AND ", False), ("OR, filter of 1 %", " OR ", True)]
 
 
-class NodeDb:
+class FullTextIndex:
     def __init__(self, server, documents):
-        host, port = server.pg.rsplit(":", 1)
         self.cpu = server.cpu_seconds
-        self.db = psycopg.connect(host=host, port=port, user="nodedb", dbname="nodedb", sslmode="disable", autocommit=True)
+        self.db = psycopg.connect(server.url(), sslmode="disable", autocommit=True)
         for table, rows in (("tiny", documents[:10]), ("docs", documents)):
             self.db.execute(f"CREATE TABLE {table} (id int PRIMARY KEY, grp int, title text, body text)")
             with self.db.cursor().copy(f"COPY {table} FROM STDIN") as copy:
@@ -154,7 +150,7 @@ def main():
     with tempfile.TemporaryDirectory() as directory:
         server = Server(arguments.ndb, f"{directory}/data", arguments.cores)
         try:
-            report(NodeDb(server, documents), Tantivy(documents), draw_queries(documents, arguments.queries), arguments.rounds)
+            report(FullTextIndex(server, documents), Tantivy(documents), draw_queries(documents, arguments.queries), arguments.rounds)
         finally:
             server.kill()
 

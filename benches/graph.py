@@ -29,7 +29,7 @@ import igraph
 import numpy as np
 import psycopg
 
-from peer_postgres import NodeDb, Postgres, cpu_seconds
+from peer_postgres import MeasuredServer, measured_postgres, cpu_seconds
 
 # The clock of a process ticks every 10 ms, so short work is repeated for this long.
 MEASURED_S_MIN = 0.5
@@ -85,7 +85,7 @@ def load(server, key_type, keys, edges):
     ]
     theirs = ["CREATE INDEX ON edge (src, dst)", "CREATE INDEX ON edge (dst, src)", "VACUUM ANALYZE", "SET jit = off"]
     theirs += ["SET max_parallel_workers_per_gather = 0", "SET work_mem = '256MB'", "SET random_page_cost = 1.1"]
-    for sql in (own if isinstance(server, NodeDb) else theirs) + ["CHECKPOINT"]:
+    for sql in (own if isinstance(server, MeasuredServer) else theirs) + ["CHECKPOINT"]:
         db.execute(sql)
     return db
 
@@ -159,14 +159,14 @@ def main():
     keys = [f"vertex-{n}" if options.text_keys else n for n in range(vertices)]
     edges = [(keys[a], keys[b]) for a, b in pairs]
     print(f"{vertices} vertices, {len(edges)} edges, largest degree {np.bincount(np.ravel(pairs)).max()}, {key_type} keys\n")
-    servers = [NodeDb(options.ndb, [])]
-    clock = lambda server: functools.partial(cpu_seconds, server.process.pid)
+    servers = [MeasuredServer(options.ndb)]
+    clock = lambda server: functools.partial(cpu_seconds, server.pid)
     try:
         own = load(servers[0], key_type, keys, edges)
         pagerank(options, clock(servers[0]), own, keys, edges)
         if not options.starts:
             return
-        servers.append(Postgres())
+        servers.append(measured_postgres())
         theirs = load(servers[1], key_type, keys, edges)
         folder = tempfile.TemporaryDirectory(prefix="peer-kuzu-")
         kuzu = options.kuzu and load_kuzu(folder.name, options.text_keys, keys, edges)
@@ -187,7 +187,7 @@ def main():
             print(f"| {' | '.join(cells)} |", flush=True)
     finally:
         for server in servers:
-            server.stop()
+            server.close()
 
 
 if __name__ == "__main__":

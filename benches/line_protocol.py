@@ -17,7 +17,7 @@ import statistics
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from peer_postgres import NodeDb, cpu_seconds
+from peer_postgres import MeasuredServer, cpu_seconds
 
 AFTERWARDS = 3
 BATCH = 10_000
@@ -30,8 +30,8 @@ def batches_of(path):
             yield b"".join(lines)
 
 
-def send(port, batches):
-    connection = http.client.HTTPConnection("127.0.0.1", port)
+def send(address, batches):
+    connection = http.client.HTTPConnection(address)
     for points in batches:
         connection.request("POST", "/write", points)
         reply = connection.getresponse()
@@ -40,7 +40,7 @@ def send(port, batches):
 
 
 def ask(server, sql):
-    connection = http.client.HTTPConnection("127.0.0.1", server.http_port)
+    connection = http.client.HTTPConnection(server.http)
     connection.request("POST", "/v1/query", sql, {"Content-Type": "application/sql"})
     reply = connection.getresponse()
     body = reply.read()
@@ -55,12 +55,12 @@ def tables(server):
 def measure(what, server, batches):
     """Sends batches; returns rows per CPU second."""
     rows = sum(points.count(b"\n") for points in batches)
-    before, began = cpu_seconds(server.process.pid), time.monotonic()
+    before, began = cpu_seconds(server.pid), time.monotonic()
     with ThreadPoolExecutor(CONNECTIONS) as senders:
-        list(senders.map(lambda i: send(server.http_port, batches[i::CONNECTIONS]), range(CONNECTIONS)))
+        list(senders.map(lambda i: send(server.http, batches[i::CONNECTIONS]), range(CONNECTIONS)))
     took = time.monotonic() - began
     time.sleep(AFTERWARDS)
-    cpu = cpu_seconds(server.process.pid) - before
+    cpu = cpu_seconds(server.pid) - before
     print(f"{what}: {rows / took:,.0f} rows per second, {rows / cpu:,.0f} per CPU second", flush=True)
     return rows / cpu
 
@@ -76,21 +76,21 @@ def main():
     if share == 0:
         raise SystemExit(f"{args.runs} runs need at least {(args.runs + 1) * BATCH:,} lines")
     parts = [everything[run * share:(run + 1) * share] for run in range(args.runs + 1)]
-    merging, appending = servers = NodeDb(args.ndb, []), NodeDb(args.ndb, [])
+    merging, appending = servers = MeasuredServer(args.ndb), MeasuredServer(args.ndb)
     try:
         for server in servers:
-            send(server.http_port, parts[0][:1])
+            send(server.http, parts[0][:1])
         for table in tables(appending):
             ask(appending, f"ALTER TABLE {table} SET (merge_points = false)")
         for server in servers:
-            send(server.http_port, parts[0][1:])
+            send(server.http, parts[0][1:])
         time.sleep(AFTERWARDS)
         pairs = [(measure("merging", merging, part), measure("appending", appending, part)) for part in parts[1:]]
         again = measure("sent again", merging, parts[-1])
         stored = [sum(int(ask(server, f"SELECT count(*) FROM {table}")[0][0]) for table in tables(server)) for server in servers]
     finally:
         for server in servers:
-            server.stop()
+            server.close()
     merged, appended = (statistics.median(rates) for rates in zip(*pairs))
     ratio = statistics.median(append / merge for merge, append in pairs)
     print(f"median rows per CPU second: {merged:,.0f} merging, {appended:,.0f} appending ({ratio:.2f} times), {again:,.0f} sent again")

@@ -16,7 +16,6 @@ import multiprocessing
 import os
 import random
 import shutil
-import sys
 import tempfile
 import time
 import urllib.request
@@ -24,8 +23,7 @@ import urllib.request
 import psycopg
 from websockets.asyncio.client import connect
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "oracles"))
-from server import Server  # noqa: E402
+from harness import Server
 
 SCHEMA = [
     "CREATE TABLE offers (id BIGINT PRIMARY KEY, sent FLOAT8, shop INT, price FLOAT8, title TEXT, place GEOGRAPHY(POINT))",
@@ -129,7 +127,7 @@ def main():
     folder = tempfile.mkdtemp()
     server = Server(options.ndb, f"{folder}/data", options.cores, ["--memory", options.memory])
     try:
-        url = f"postgres://nodedb@{server.pg}/nodedb"
+        url = server.url()
         with psycopg.connect(url, autocommit=True) as connection:
             for sql in SCHEMA:
                 connection.execute(sql)

@@ -14,12 +14,11 @@ import argparse
 import glob
 import os
 import re
-import shutil
-import signal
 import statistics
 import subprocess
 import tempfile
-import time
+
+from harness import Postgres, Server, pg_tool
 
 # psql and drivers encrypt the connection if the server can; the figures are for plain ones.
 os.environ["PGSSLMODE"] = "disable"
@@ -30,13 +29,6 @@ ROWS = 100_000
 SELECT = "\\set id random(1, %d)\nSELECT payload FROM bench WHERE id = :id;\n" % ROWS
 INSERT = ("\\set id random(1, 9000000000000000)\n"
           "INSERT INTO bench_insert (id, payload) VALUES (:id, 'a payload of some forty characters in all');\n")
-
-
-def pg_tool(name):
-    found = shutil.which(name) or next(iter(sorted(glob.glob(f"/usr/lib/postgresql/*/bin/{name}"))), None)
-    if not found:
-        raise SystemExit(f"{name} is not installed")
-    return found
 
 
 def cpu_seconds(root):
@@ -58,55 +50,22 @@ def cpu_seconds(root):
     return total / TICK
 
 
-class Postgres:
-    name = "PostgreSQL 15"
+class MeasuredServer(Server):
+    """NodeDB on a new data directory, with the attributes by which the benchmarks address PostgreSQL."""
 
-    def __init__(self):
-        self.dir = tempfile.mkdtemp(prefix="peer-pg-")
-        self.as_user = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"] if os.getuid() == 0 else []
-        if self.as_user:
-            shutil.chown(self.dir, "postgres", "postgres")
-        data = os.path.join(self.dir, "data")
-        run = lambda *cmd: subprocess.run([*self.as_user, *cmd], check=True, stdout=subprocess.DEVNULL, cwd=self.dir)
-        run(pg_tool("initdb"), "-D", data, "-U", "postgres", "-A", "trust", "--no-instructions")
-        self.port = "54329"
-        self.process = subprocess.Popen(
-            [*self.as_user, pg_tool("postgres"), "-D", data, "-p", self.port, "-k", self.dir,
-             "-c", "shared_buffers=256MB", "-c", "listen_addresses=127.0.0.1"],
-            stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, cwd=self.dir)
-        ready = pg_tool("pg_isready")
-        while subprocess.run([ready, "-q", "-h", "127.0.0.1", "-p", self.port]).returncode:
-            time.sleep(0.1)
-        self.database, self.user = "postgres", "postgres"
+    name, database, user = "NodeDB", "nodedb", "postgres"
 
-    def stop(self):
-        self.process.send_signal(signal.SIGINT)
-        self.process.wait()
-        shutil.rmtree(self.dir, ignore_errors=True)
+    def __init__(self, binary, options=()):
+        super().__init__(binary, options=options)
+
+    @property
+    def port(self):
+        return str(self.address("pg")[1])
 
 
-class NodeDb:
-    name = "NodeDB"
-
-    def __init__(self, binary, extra):
-        self.dir = tempfile.mkdtemp(prefix="peer-ndb-")
-        self.process = subprocess.Popen(
-            [binary, "serve", "--data-dir", os.path.join(self.dir, "data"), "--pg-port", "0",
-             "--http-port", "0", "--native-port", "0", *extra],
-            stdout=subprocess.PIPE, text=True)
-        for line in self.process.stdout:
-            if line.startswith("ready "):
-                self.port = re.search(r"pg=\S+:(\d+)", line).group(1)
-                self.http_port = int(re.search(r"http=\S+:(\d+)", line).group(1))
-                break
-        else:
-            raise SystemExit("the server did not become ready")
-        self.database, self.user = "nodedb", "postgres"
-
-    def stop(self):
-        self.process.send_signal(signal.SIGTERM)
-        self.process.wait()
-        shutil.rmtree(self.dir, ignore_errors=True)
+def measured_postgres(*settings, primary=None):
+    """PostgreSQL on a new data directory, with the settings of all benchmarks."""
+    return Postgres(settings=["shared_buffers=256MB", *settings], primary=primary)
 
 
 def address(server):
@@ -133,11 +92,11 @@ def bench(server, script, clients, seconds):
         f.write(script)
         f.flush()
         os.chmod(f.name, 0o644)
-        before = cpu_seconds(server.process.pid)
+        before = cpu_seconds(server.pid)
         out = subprocess.run([pg_tool("pgbench"), *address(server), "-n", "-M", "prepared", "-f", f.name,
                               "-c", str(clients), "-j", "2", "-T", str(seconds), server.database],
                              check=True, capture_output=True, text=True).stdout
-        cpu = cpu_seconds(server.process.pid) - before
+        cpu = cpu_seconds(server.pid) - before
     rate = float(re.search(r"tps = ([\d.]+)", out).group(1))
     done = int(re.search(r"actually processed: (\d+)", out).group(1))
     latency = float(re.search(r"latency average = ([\d.]+)", out).group(1))
@@ -151,7 +110,7 @@ def main():
     parser.add_argument("--seconds", type=int, default=8)
     parser.add_argument("--serve-args", default="", help="more arguments for ndb serve")
     args = parser.parse_args()
-    servers = [NodeDb(args.ndb, args.serve_args.split()), Postgres()]
+    servers = [MeasuredServer(args.ndb, args.serve_args.split()), measured_postgres()]
     try:
         for server in servers:
             prepare(server)
@@ -172,7 +131,7 @@ def main():
             print(f"| {label} | ratio, median of pairs | {wall:.2f} × | {cpu:.2f} × per CPU second | |", flush=True)
     finally:
         for server in servers:
-            server.stop()
+            server.close()
 
 
 if __name__ == "__main__":

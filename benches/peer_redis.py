@@ -15,16 +15,12 @@ Needs redis-server and redis-benchmark, version 7.
 """
 import argparse
 import http.client
-import os
 import re
-import shutil
-import signal
 import socket
 import statistics
 import subprocess
-import tempfile
-import time
 
+from harness import Redis, Server
 from peer_postgres import cpu_seconds
 
 CLIENTS = 50
@@ -32,58 +28,25 @@ COMMANDS = ["set", "get", "incr", "lpush", "hset", "sadd", "zadd"]
 WORKLOADS = [("interval", "interval", 1), ("interval P16", "interval", 16), ("commit", "commit", 1)]
 
 
-def free_port():
-    with socket.socket() as found:
-        found.bind(("127.0.0.1", 0))
-        return found.getsockname()[1]
+def start_redis(_, durability):
+    sync = {"interval": "everysec", "commit": "always"}[durability]
+    return Redis(["--appendonly", "yes", "--appendfsync", sync])
 
 
-class Server:
-    def __init__(self, command, port):
-        self.port = port
-        self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        while True:
-            try:
-                self.ask("PING")
-                return
-            except OSError:
-                time.sleep(0.05)
+class RespServer(Server):
+    """NodeDB with the listener for clients of Redis at `port`."""
 
-    def ask(self, *words):
-        with socket.create_connection(("127.0.0.1", self.port)) as client:
-            request = "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
-            client.sendall(f"*{len(words)}\r\n{request}".encode())
-            return client.recv(1 << 16)
-
-    def stop(self):
-        self.process.send_signal(signal.SIGTERM)
-        self.process.wait()
-        shutil.rmtree(self.dir, ignore_errors=True)
-
-
-class Redis(Server):
-    name = "Redis"
-
-    def __init__(self, _, durability):
-        self.dir = tempfile.mkdtemp(prefix="peer-redis-")
-        port = free_port()
-        sync = {"interval": "everysec", "commit": "always"}[durability]
-        super().__init__(["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--dir", self.dir, "--save", "",
-                          "--appendonly", "yes", "--appendfsync", sync], port)
-
-
-class NodeDb(Server):
     name = "NodeDB"
 
     def __init__(self, ndb, durability):
-        self.dir = tempfile.mkdtemp(prefix="peer-ndb-")
-        port, http_port = free_port(), free_port()
-        super().__init__([ndb, "serve", "--data-dir", os.path.join(self.dir, "data"), "--pg-port", "0", "--http-port",
-                          str(http_port), "--native-port", "0", "--resp-port", str(port)], port)
+        super().__init__(ndb, options=["--resp-port", "0"])
+        _, self.port = self.address("resp")
         # The first write makes the tables.
-        self.ask("SET", "first", "1")
+        with socket.create_connection(self.address("resp")) as client:
+            client.sendall(b"*3\r\n$3\r\nSET\r\n$5\r\nfirst\r\n$1\r\n1\r\n")
+            client.recv(1 << 16)
         statement = f"ALTER TABLE redis.db0 SET (durability = '{durability}')".encode()
-        client = http.client.HTTPConnection("127.0.0.1", http_port)
+        client = http.client.HTTPConnection(self.http)
         client.request("POST", "/v1/query", statement, {"Content-Type": "application/sql"})
         reply = client.getresponse()
         assert reply.status == 200, reply.read()
@@ -91,12 +54,12 @@ class NodeDb(Server):
 
 def run(server, command, pipeline, count):
     """Commands per second, by the clock and by the server's processor time."""
-    before = cpu_seconds(server.process.pid)
+    before = cpu_seconds(server.pid)
     done = subprocess.run(
         ["redis-benchmark", "-p", str(server.port), "-c", str(CLIENTS), "-n", str(count), "-r", "100000", "-d", "64",
          "-P", str(pipeline), "-t", command, "--csv"],
         capture_output=True, text=True, check=True)
-    cpu = cpu_seconds(server.process.pid) - before
+    cpu = cpu_seconds(server.pid) - before
     rate = float(re.findall(r'"([0-9.]+)"', done.stdout.splitlines()[-1])[0])
     return rate, count / max(cpu, 0.01)
 
@@ -121,16 +84,13 @@ def main():
             continue
         found = {}
         for _ in range(args.pairs):
-            for peer in (NodeDb, Redis):
-                server = peer(args.ndb, durability)
-                try:
+            for start in (RespServer, start_redis):
+                with start(args.ndb, durability) as server:
                     for command in args.commands.split(","):
                         if durability == "commit" and command == "get":
                             continue
                         figures = measure(server, command, pipeline, args.seconds)
-                        found.setdefault(command, {}).setdefault(peer.name, []).append(figures)
-                finally:
-                    server.stop()
+                        found.setdefault(command, {}).setdefault(server.name, []).append(figures)
         for command, figures in found.items():
             cells = []
             for place in (0, 1):

@@ -16,7 +16,8 @@ import statistics
 import subprocess
 import time
 
-from peer_postgres import NodeDb, Postgres, address, cpu_seconds, pg_tool
+from harness import pg_tool
+from peer_postgres import MeasuredServer, measured_postgres, address, cpu_seconds
 
 CLIENTS = 16
 SCRIPTS = ["tpcb-like", "simple-update", "select-only"]
@@ -31,11 +32,11 @@ def pgbench(server, *arguments):
 
 def run(server, script, seconds):
     """Transactions per second, by the clock and by the server's processor time."""
-    before = cpu_seconds(server.process.pid)
+    before = cpu_seconds(server.pid)
     out = pgbench(server, "-n", "-M", "prepared", "-b", script, "-c", str(CLIENTS), "-j", "2", "-T", str(seconds))
     # A process of PostgreSQL that is just ending may be counted twice or not at all.
     time.sleep(0.2)
-    cpu = cpu_seconds(server.process.pid) - before
+    cpu = cpu_seconds(server.pid) - before
     done = int(re.search(r"actually processed: (\d+)", out).group(1))
     return float(re.search(r"tps = ([\d.]+)", out).group(1)), done / cpu
 
@@ -49,7 +50,7 @@ def main():
     parser.add_argument("--only", choices=SCRIPTS)
     parser.add_argument("--serve-args", default="", help="more arguments for ndb serve")
     args = parser.parse_args()
-    servers = [NodeDb(args.ndb, args.serve_args.split()), Postgres()]
+    servers = [MeasuredServer(args.ndb, args.serve_args.split()), measured_postgres()]
     try:
         for server in servers:
             pgbench(server, "-i", "-s", str(args.scale))
@@ -66,7 +67,7 @@ def main():
             print(f"| {script} | {' | '.join(cells)} |", flush=True)
     finally:
         for server in servers:
-            server.stop()
+            server.close()
 
 
 if __name__ == "__main__":

@@ -20,12 +20,13 @@ import os
 import re
 import shutil
 import statistics
-import subprocess
 import tempfile
 import time
 
 import psycopg
 import pyarrow.parquet as parquet
+
+from harness import Server
 
 # psql and drivers encrypt the connection if the server can; the figures are for plain ones.
 os.environ["PGSSLMODE"] = "disable"
@@ -134,13 +135,10 @@ def main():
     import pgserver
 
     folder = tempfile.mkdtemp(prefix="question-")
-    server = subprocess.Popen([args.ndb, "serve", "--data-dir", f"{folder}/ndb", "--pg-port", "0", "--http-port", "0",
-                               "--native-port", "0", *args.serve_args.split()], stdout=subprocess.PIPE, text=True)
+    server = Server(args.ndb, options=args.serve_args.split())
     peer = pgserver.get_server(f"{folder}/pg")
     try:
-        ready = next(line for line in server.stdout if line.startswith("ready "))
-        port = re.search(r"pg=\S+:(\d+)", ready).group(1)
-        nodedb = psycopg.connect(f"host=127.0.0.1 port={port} dbname=nodedb user=bench", autocommit=True)
+        nodedb = psycopg.connect(server.url(role="bench"), autocommit=True)
         postgres = psycopg.connect(peer.get_uri(), autocommit=True)
         for statement in NODEDB_SCHEMA.split(";"):
             nodedb.execute(statement)
@@ -168,8 +166,7 @@ def main():
                     break
                 search, found = search * 2, len(theirs_rows)
     finally:
-        server.terminate()
-        server.wait()
+        server.close()
         peer.cleanup()
         shutil.rmtree(folder, ignore_errors=True)
 

@@ -18,7 +18,8 @@ import time
 
 import psycopg
 
-from peer_postgres import NodeDb, Postgres, cpu_seconds
+from harness import Postgres
+from peer_postgres import MeasuredServer, measured_postgres, cpu_seconds
 
 QUESTIONS = {
     "`ST_Contains`, counted by country": "SELECT c.id, count(*) FROM countries c JOIN places p ON ST_Contains(c.outline, p.at) GROUP BY 1",
@@ -80,8 +81,8 @@ def main():
     outlines = list(countries(options.countries))
     servers = []
     try:
-        servers.append(NodeDb(options.ndb, []))
-        servers.append(Postgres())
+        servers.append(MeasuredServer(options.ndb))
+        servers.append(measured_postgres())
         connections = [load(server, points, outlines) for server in servers]
         time.sleep(2)
         print(f"{len(points):,} points, {len(outlines)} polygons with {sum(o.count(',') + 1 for o in outlines):,} vertices\n")
@@ -89,15 +90,15 @@ def main():
         for name, sql in QUESTIONS.items():
             seconds, rows = [[], []], [None, None]
             for _, at in itertools.product(range(options.rounds), (0, 1)):
-                before = cpu_seconds(servers[at].process.pid)
+                before = cpu_seconds(servers[at].pid)
                 rows[at] = dict(connections[at].execute(sql).fetchall())
-                seconds[at].append(cpu_seconds(servers[at].process.pid) - before)
+                seconds[at].append(cpu_seconds(servers[at].pid) - before)
             own, peer = map(statistics.median, seconds)
             differing = sum(rows[0].get(key) != rows[1].get(key) for key in rows[0] | rows[1])
             print(f"| {name} | {own:.2f} | {peer:.2f} | {own / max(peer, 0.01):.2f} | {differing} of {len(rows[1])} |", flush=True)
     finally:
         for server in servers:
-            server.stop()
+            server.close()
 
 
 if __name__ == "__main__":

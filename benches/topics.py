@@ -6,7 +6,7 @@
 import argparse
 import tempfile
 
-from peer_postgres import NodeDb, cpu_seconds, psql
+from peer_postgres import MeasuredServer, cpu_seconds, psql
 from pgbench_postgres import pgbench
 
 SCHEMA = "CREATE TOPIC t WITH (partitions = 8); CREATE CONSUMER GROUP g ON TOPIC t;"
@@ -24,19 +24,19 @@ def trigger_seconds(server, rows):
     psql(server, TRIGGER)
     psql(server, "ALTER CONSUMER source.copying PAUSE")
     psql(server, f"INSERT INTO source SELECT generate_series(1, {rows})")
-    before = cpu_seconds(server.process.pid)
+    before = cpu_seconds(server.pid)
     psql(server, "ALTER CONSUMER source.copying RESUME")
     psql(server, "WAIT FOR CONSUMERS")
-    return cpu_seconds(server.process.pid) - before
+    return cpu_seconds(server.pid) - before
 
 
 def seconds_of(server, script, clients, batches):
     with tempfile.NamedTemporaryFile("w", suffix=".sql") as file:
         file.write(script)
         file.flush()
-        before = cpu_seconds(server.process.pid)
+        before = cpu_seconds(server.pid)
         pgbench(server, "-n", "-M", "prepared", "-f", file.name, "-c", str(clients), "-t", str(batches))
-    return cpu_seconds(server.process.pid) - before
+    return cpu_seconds(server.pid) - before
 
 
 def main():
@@ -46,7 +46,7 @@ def main():
     parser.add_argument("--batches", type=int, default=100, help="of each client")
     parser.add_argument("--clients", type=int, default=4)
     args = parser.parse_args()
-    server, messages = NodeDb(args.ndb, []), args.batch * args.batches * args.clients
+    server, messages = MeasuredServer(args.ndb), args.batch * args.batches * args.clients
     try:
         psql(server, SCHEMA)
         seconds = seconds_of(server, PUBLISH.format(args.batch), args.clients, args.batches)
@@ -56,7 +56,7 @@ def main():
         print(f"consumed: {messages / seconds:,.0f} per CPU second")
         print(f"async trigger runs: {TRIGGER_RUNS / trigger_seconds(server, TRIGGER_RUNS):,.0f} per CPU second")
     finally:
-        server.stop()
+        server.close()
 
 
 if __name__ == "__main__":

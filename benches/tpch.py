@@ -19,8 +19,8 @@ import sysconfig
 import tempfile
 import time
 
-from columns import Duck, Server, wait_until_idle
-from peer_postgres import NodeDb
+from columns import Duck, Client, wait_until_idle
+from peer_postgres import MeasuredServer
 
 
 def statements(path):
@@ -107,14 +107,14 @@ def main():
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--queries", type=lambda text: [int(n) for n in text.split(",")], default=range(1, 23))
     args = parser.parse_args()
-    server = NodeDb(args.ndb, [])
+    server = MeasuredServer(args.ndb)
     try:
         with tempfile.TemporaryDirectory() as folder:
-            own, peer = Server(server), Duck(folder)
+            own, peer = Client(server), Duck(folder)
             load(own, peer, args.suite, args.scale, folder)
             compare(own, peer, args.suite, args.queries, args.rounds)
     finally:
-        server.stop()
+        server.close()
 
 
 if __name__ == "__main__":

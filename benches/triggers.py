@@ -14,7 +14,7 @@ import statistics
 import tempfile
 import time
 
-from peer_postgres import NodeDb, Postgres, cpu_seconds, psql
+from peer_postgres import MeasuredServer, measured_postgres, cpu_seconds, psql
 from pgbench_postgres import pgbench
 
 ROWS = 100_000
@@ -56,11 +56,11 @@ def run(server, clients, script, seconds):
     with tempfile.NamedTemporaryFile("w", suffix=".sql") as file:
         file.write(script)
         file.flush()
-        before = cpu_seconds(server.process.pid)
+        before = cpu_seconds(server.pid)
         out = pgbench(server, "-n", "-M", "prepared", "-f", file.name, "-c", str(clients), "-T", str(seconds))
     # A process of PostgreSQL that is just ending may be counted twice or not at all.
     time.sleep(0.2)
-    return int(re.search(r"actually processed: (\d+)", out).group(1)) / (cpu_seconds(server.process.pid) - before)
+    return int(re.search(r"actually processed: (\d+)", out).group(1)) / (cpu_seconds(server.pid) - before)
 
 
 def main():
@@ -70,7 +70,7 @@ def main():
     parser.add_argument("--seconds", type=int, default=5)
     parser.add_argument("--only", choices=WORKLOADS)
     args = parser.parse_args()
-    servers = [NodeDb(args.ndb, []), Postgres()]
+    servers = [MeasuredServer(args.ndb), measured_postgres()]
     try:
         for server in servers:
             psql(server, SCHEMA)
@@ -83,7 +83,7 @@ def main():
             print(f"| {name} | {own:,.0f} | {other:,.0f} | {ratio:.2f} × |", flush=True)
     finally:
         for server in servers:
-            server.stop()
+            server.close()
 
 
 if __name__ == "__main__":

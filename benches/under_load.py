@@ -24,6 +24,8 @@ import tempfile
 import time
 import urllib.request
 
+from harness import Server, pg_tool
+
 # psql and drivers encrypt the connection if the server can; the figures are for plain ones.
 os.environ["PGSSLMODE"] = "disable"
 
@@ -39,36 +41,21 @@ INDEXES = ["CREATE INDEX packages_tenant ON packages (tenant_id)",
            "CREATE INDEX packages_meaning ON packages USING hnsw (embedding vector_cosine_ops)"]
 
 
-def pg_tool(name):
-    found = shutil.which(name) or next(iter(sorted(glob.glob(f"/usr/lib/postgresql/*/bin/{name}"))), None)
-    if not found:
-        raise SystemExit(f"{name} is not installed")
-    return found
-
-
 UPDATES_PER_SECOND = 100
 UPDATE = f"\\set id random(1, {ROWS})\nUPDATE packages SET tenant_id = (:id % 7)::int WHERE id = :id;\n"
 
 
-class Server:
-    def __init__(self, binary, folder, extra):
-        self.process = subprocess.Popen(
-            [binary, "serve", "--data-dir", folder, "--pg-port", "0", "--http-port", "0",
-             "--native-port", "0", *extra], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-        ready = next((line for line in self.process.stdout if line.startswith("ready ")), None)
-        if ready is None:
-            raise SystemExit("the server did not become ready")
-        self.pg, self.http, self.native = (re.search(rf"{name}=\S+:(\d+)", ready).group(1)
-                                           for name in ("pg", "http", "native"))
+class LoadedServer(Server):
+    """A server with the loads and the metrics of this benchmark."""
 
     def sql(self, *statements, stdin=None):
         for statement in statements:
-            subprocess.run([pg_tool("psql"), "-h", "127.0.0.1", "-p", self.pg, "-U", "bench", "-d", "nodedb", "-q",
+            subprocess.run([pg_tool("psql"), "-d", self.url(role="bench"), "-q",
                             "-v", "ON_ERROR_STOP=1", "-c", statement],
                            check=True, input=stdin, text=True, stdout=subprocess.DEVNULL)
 
     def metrics(self):
-        return urllib.request.urlopen(f"http://127.0.0.1:{self.http}/metrics").read().decode()
+        return urllib.request.urlopen(f"http://{self.http}/metrics").read().decode()
 
     def histogram(self, name):
         """Counts by class, over all cores: {upper bound: count}."""
@@ -92,12 +79,8 @@ class Server:
 
     def load_packages(self, binary, atlas):
         subprocess.run([binary, "import", f"{atlas}/packages.parquet", "--into", "packages",
-                        "--url", f"ndb://127.0.0.1:{self.native}"],
+                        "--url", f"ndb://{self.native}"],
                        check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-
-    def stop(self):
-        self.process.terminate()
-        self.process.wait()
 
 
 def selects(server, folder, seconds=None, until=None):
@@ -107,9 +90,9 @@ def selects(server, folder, seconds=None, until=None):
         f.write(SELECT)
     for old in glob.glob(log + ".*"):
         os.remove(old)
-    bench = subprocess.Popen([pg_tool("pgbench"), "-h", "127.0.0.1", "-p", server.pg, "-U", "bench", "-n", "-M",
+    bench = subprocess.Popen([pg_tool("pgbench"), "-n", "-M",
                               "prepared", "-f", script, "-c", "1", "-T", str(seconds or 600), "-l",
-                              "--log-prefix", log, "nodedb"],
+                              "--log-prefix", log, server.url(role="bench")],
                              stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     if until is not None:
         until()
@@ -136,7 +119,7 @@ def ratio(usual, loaded):
 
 
 def during_loads(args, folder):
-    server = Server(args.ndb, f"{folder}/loads", args.serve_args.split())
+    server = LoadedServer(args.ndb, f"{folder}/loads", options=args.serve_args.split())
     try:
         server.load_payloads()
         usual, loaded, rates = [], [], []
@@ -159,7 +142,7 @@ def during_loads(args, folder):
                 for bound, count in server.histogram(name).items():
                     totals[name][bound] = totals[name].get(bound, 0) + count - before[name].get(bound, 0)
     finally:
-        server.stop()
+        server.kill()
     print("| during the load of 20,000 packages | |")
     print("|---|---|")
     print(f"| rows loaded a second, median | {statistics.median(rates):,.0f} |")
@@ -170,7 +153,7 @@ def during_loads(args, folder):
 
 
 def during_checkpoints(args, folder):
-    server = Server(args.ndb, f"{folder}/checkpoints", ["--checkpoint-log", "64kB", *args.serve_args.split()])
+    server = LoadedServer(args.ndb, f"{folder}/checkpoints", options=["--checkpoint-log", "64kB", *args.serve_args.split()])
     try:
         server.load_payloads()
         server.sql(COLLECTION, *INDEXES)
@@ -185,15 +168,15 @@ def during_checkpoints(args, folder):
             before = [server.total(f"ndb_checkpoint{name}") for name in ("s_total", "_written_bytes_total")]
 
             def update():
-                subprocess.run([pg_tool("pgbench"), "-h", "127.0.0.1", "-p", server.pg, "-U", "bench", "-n", "-M",
+                subprocess.run([pg_tool("pgbench"), "-n", "-M",
                                 "prepared", "-f", script, "-c", "1", "-T", "5", "-R", str(UPDATES_PER_SECOND),
-                                "nodedb"], check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+                                server.url(role="bench")], check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
             loaded.append(selects(server, folder, until=update))
             ended.append(server.total("ndb_checkpoints_total") - before[0])
             written.append(server.total("ndb_checkpoint_written_bytes_total") - before[1])
     finally:
-        server.stop()
+        server.kill()
     print(f"| during checkpoints of the packages, {UPDATES_PER_SECOND} updates a second | |")
     print("|---|---|")
     print(f"| checkpoints of a shard in 5 s, median | {statistics.median(ended):,.0f} "

@@ -25,11 +25,11 @@ import time
 import numpy as np
 import psycopg
 
+from harness import cpu_seconds
+from peer_postgres import MeasuredServer
+
 sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
-sys.path.append(os.path.join(sys.path[-1], "oracles"))
 from oracles.vectors import Embeddings, copy, send_vectors_as_binary  # noqa: E402
-from peer_postgres import NodeDb  # noqa: E402
-from server import cpu_seconds  # noqa: E402
 
 K = 10
 EFS = [10, 14, 20, 28, 40, 56, 80, 112, 160, 224, 320, 448, 640, 1000]
@@ -164,10 +164,10 @@ def main():
     args = parser.parse_args()
     source = Embeddings(np.load(args.vectors).astype(np.float32), 1) if args.vectors else Embeddings.of_atlas(args.data, 1)
     vectors = source.rows(args.rows)
-    server, folder, postgres = NodeDb(args.ndb, args.serve_args.split()), tempfile.mkdtemp(prefix="vectors-"), None
+    server, folder, postgres = MeasuredServer(args.ndb, args.serve_args.split()), tempfile.mkdtemp(prefix="vectors-"), None
     try:
-        db = psycopg.connect(f"host=127.0.0.1 port={server.port} dbname=nodedb user=bench", autocommit=True)
-        ours = Sql("NodeDB", db, server.process.pid, vectors)
+        db = psycopg.connect(server.url(role="bench"), autocommit=True)
+        ours = Sql("NodeDB", db, server.pid, vectors)
         libraries = {"usearch": Usearch, "hnswlib": Hnswlib, "hnsw_rs": HnswRs}
         peers = [peer(vectors) for name, peer in libraries.items() if name in args.peers]
         if "pgvector" in args.peers:
@@ -185,7 +185,7 @@ def main():
             peers[0].name += " " + db.execute("SELECT extversion FROM pg_extension WHERE extname = 'vector'").fetchone()[0]
         compare(ours, peers, vectors, source, args)
     finally:
-        server.stop()
+        server.close()
         if postgres:
             postgres.cleanup()
         shutil.rmtree(folder, ignore_errors=True)

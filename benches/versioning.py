@@ -15,7 +15,7 @@ import statistics
 import tempfile
 import time
 
-from peer_postgres import NodeDb, bench, psql
+from peer_postgres import MeasuredServer, bench, psql
 
 
 def create(server, table, rows, clause=""):
@@ -45,7 +45,7 @@ def main():
     parser.add_argument("--rows", type=int, default=100_000)
     parser.add_argument("--cores", default="2")
     args = parser.parse_args()
-    servers = [NodeDb(binary, ["--cores", args.cores]) for binary in (args.ndb, args.base) if binary]
+    servers = [MeasuredServer(binary, ["--cores", args.cores]) for binary in (args.ndb, args.base) if binary]
     try:
         tables = {"plain": create(servers[0], "plain", args.rows),
                   "versioned": create(servers[0], "versioned", args.rows, "WITH SYSTEM VERSIONING")}
@@ -58,7 +58,7 @@ def main():
             runs = {name: [] for name in tables}
             for _ in range(args.pairs):
                 for name, (server, script) in tables.items():
-                    flush = flush_ms(server.dir)
+                    flush = flush_ms(server.folder)
                     runs[name].append((*bench(server, script, clients, args.seconds)[:2], flush))
             for name, turns in runs.items():
                 rate, cpu, flush = map(statistics.median, zip(*turns))
@@ -67,7 +67,7 @@ def main():
                 print(f"| {clients} | {name} | {rate:,.0f} | {by_clock:.0%} | {cpu:.0f} | {by_cpu:.0%} | {flush:.2f} |", flush=True)
     finally:
         for server in servers:
-            server.stop()
+            server.close()
 
 
 if __name__ == "__main__":

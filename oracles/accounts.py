@@ -5,7 +5,6 @@ import contextlib
 import http.client
 import json
 import os
-import shutil
 import subprocess
 import tempfile
 
@@ -23,19 +22,11 @@ ERROR_FIELDS = [
 @contextlib.contextmanager
 def serving(ndb, cores=1, extra=()):
     """A server on a new data folder, which goes with it."""
-    folder = tempfile.mkdtemp(prefix="proof-")
-    secret = f"{folder}.password"
-    with open(secret, "w") as file:
-        file.write(PASSWORD + "\n")
-    server = Server(ndb, folder, cores, ["--superuser-password-file", secret, *extra])
-    server.folder, server.log = folder, f"{folder}.log"
-    try:
-        yield server
-    finally:
-        server.kill()
-        shutil.rmtree(folder, ignore_errors=True)
-        os.remove(server.log)
-        os.remove(secret)
+    with tempfile.TemporaryDirectory(prefix="proof-") as folder:
+        with open(f"{folder}/password", "w") as file:
+            file.write(PASSWORD + "\n")
+        with Server(ndb, f"{folder}/data", cores, ["--superuser-password-file", f"{folder}/password", *extra]) as server:
+            yield server
 
 
 def connect(address, user=SUPERUSER, password=PASSWORD, **more):

@@ -75,8 +75,7 @@ class Run:
 
     def start(self, cores):
         self.server = Server(self.options.ndb, f"{self.folder}/data", cores)
-        host, port = self.server.pg.split(":")
-        self.connection = psycopg.connect(host=host, port=port, user="nodedb", dbname="nodedb", autocommit=True)
+        self.connection = psycopg.connect(self.server.url(), autocommit=True)
 
     def execute(self, sql, parameters=None):
         self.last = (sql[:600], parameters)

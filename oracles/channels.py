@@ -14,6 +14,7 @@ import urllib.request
 import psycopg
 
 from model import literal
+from server import split_address
 
 NULL = "\x01null\x01"
 TIMEOUT_S = 60
@@ -22,11 +23,6 @@ EXACT = "SET vector_recall = 1"
 
 class Refused(Exception):
     """The server answered with an error."""
-
-
-def address(text):
-    host, port = text.rsplit(":", 1)
-    return host.strip("[]"), int(port)
 
 
 def inlined(sql, params):
@@ -43,7 +39,7 @@ class Pgwire:
     """One psycopg connection. Extended: parameters travel beside the text; simple: inside it."""
 
     def __init__(self, target, extended):
-        host, port = address(target)
+        host, port = split_address(target)
         self.name = "extended" if extended else "simple"
         self._extended = extended
         self._connection = psycopg.connect(
@@ -83,7 +79,7 @@ class Psql:
     name = "psql"
 
     def __init__(self, target):
-        self._host, self._port = address(target)
+        self._host, self._port = split_address(target)
 
     def run(self, sql, params=()):
         command = ["psql", "-X", "-A", "-t", "-F", "\t", "-P", f"null={NULL}", "-h", self._host]

@@ -27,8 +27,7 @@ from server import Server
 
 
 def connect(server):
-    host, port = server.pg.rsplit(":", 1)
-    return psycopg.connect(host=host, port=port, user="nodedb", dbname="nodedb", autocommit=True)
+    return psycopg.connect(server.url(), autocommit=True)
 
 
 def differences(connection, what, kept, truth):

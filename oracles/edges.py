@@ -13,7 +13,7 @@ import re
 import sys
 
 from edge_cases import CASES, LIMITS, unclassified
-from trials import Node, Outcome, Stopped, attempt, batch_options, must, run_batches
+from trials import TrialServer, Outcome, Stopped, attempt, batch_options, must, run_batches
 
 SETTINGS = ("--memory", "4GB", "--outbound-allow", "127.0.0.1")
 # A case with one of these errors at every size is misspelled, and tests nothing.
@@ -39,7 +39,7 @@ class Batch:
                 if outcome.code:
                     break
             if outcome.code == "08006":
-                raise Stopped(f"n = {n}: {outcome}\n{self.node.server.tail(600)}")
+                raise Stopped(f"n = {n}: {outcome}\n{self.node.tail(600)}")
             if outcome.is_internal:
                 self.found.append((case, f"n = {n}: {outcome}"))
             for sql in case.afterwards if keeps and not outcome.code else []:
@@ -92,7 +92,7 @@ class Batch:
 
 
 def check_batch(ndb, cases):
-    with Node(ndb, settings=SETTINGS) as node:
+    with TrialServer(ndb, settings=SETTINGS) as node:
         batch = Batch(node)
         for case in cases:
             batch.run(case)

@@ -13,10 +13,8 @@ import hashlib
 import json
 import os
 import random
-import shutil
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -148,18 +146,18 @@ def under_kills(node, options):
         connection.close()
 
     endpoint = Endpoint(decide)
-    run(node.server, endpoint.model("failing", ", batch_size = 16"),
+    run(node, endpoint.model("failing", ", batch_size = 16"),
         "CREATE TABLE docs (id int PRIMARY KEY, title text, body text, whole text GENERATED ALWAYS AS (coalesce(title, '') || body) STORED)",
         f"INSERT INTO docs (id, body) SELECT g, 'old ' || g FROM generate_series(1, {options.rows}) g",
         "ALTER TABLE docs ADD v vector(3) EMBED (body) USING failing, ADD w vector(3) EMBED (whole) USING failing")
     for number in range(options.kills + 1):
         stop = threading.Event()
-        threads = [threading.Thread(target=repeat, args=(step, connect(node.server), random.Random(rng.random()))) for step in (write, write, observe)]
+        threads = [threading.Thread(target=repeat, args=(step, connect(node), random.Random(rng.random()))) for step in (write, write, observe)]
         for thread in threads:
             thread.start()
         time.sleep(0.5 + rng.random())
         if number % 3 == 1:
-            failure_of(node.server, rng.choice(CHANGES).format(key=number))
+            failure_of(node, rng.choice(CHANGES).format(key=number))
         if number < options.kills:
             node.kill()
         stop.set()
@@ -167,28 +165,28 @@ def under_kills(node, options):
             thread.join()
         if number < options.kills:
             node.start(rng.choice([1, 2, 4]))
-    rows = run(node.server, "WAIT FOR CONSUMERS", PAIRS)
+    rows = run(node, "WAIT FOR CONSUMERS", PAIRS)
     print(f"{options.kills} kills, {len(endpoint.requests)} requests, {len(rows)} vectors, {counts}")
-    problems += expect("dead letters", run(node.server, "SELECT max(dead_letters) FROM ndb_consumers"), [(0,)])
+    problems += expect("dead letters", run(node, "SELECT max(dead_letters) FROM ndb_consumers"), [(0,)])
     endpoint.decide = lambda _: None
     return problems[:5] + expect("in the end", wrong_rows(rows, True), [])
 
 
 def in_a_cluster(node, options):
-    from combinations.node import ClusterNode
+    from combinations.node import ConnectedCluster
 
-    with ClusterNode(options.ndb, f"{node.folder}/cluster", 1) as cluster:
+    with ConnectedCluster(options.ndb, f"{node.folder}/cluster", 1) as cluster:
         problems = under_kills(cluster, argparse.Namespace(**{**vars(options), "kills": (options.kills + 2) // 3}))
-        with psycopg.connect(cluster.url, options="-c follower_reads=on") as follower:
+        with psycopg.connect(cluster.url(), options="-c follower_reads=on") as follower:
             problems += expect("on a follower", wrong_rows(follower.execute("SELECT 'x', embed('failing', 'x')::text"), True), [])
-        return problems + expect("CHECK CLUSTER", run(cluster.server, "CHECK CLUSTER"), [])
+        return problems + expect("CHECK CLUSTER", run(cluster, "CHECK CLUSTER"), [])
 
 
 def requests_and_dead_letters(node, _):
     answers = [(503, {"retry-after": "1"}, ""), (401, {}, ""), (200, {}, '{"data": [{"embedding": [1]}]}'), (200, {}, " " * (1 << 20))]
     refused = {"text 7"}
     endpoint = Endpoint(lambda texts: answers.pop(0) if answers else (400, {}, "") if refused & set(texts) else None)
-    rows = run(node.server, endpoint.model("picky", ", model = 'small', batch_size = 10, send_dimensions = true"),
+    rows = run(node, endpoint.model("picky", ", model = 'small', batch_size = 10, send_dimensions = true"),
                "CREATE TABLE notes (a text, b int, body varchar(20), v vector(3) EMBED (body) USING picky, PRIMARY KEY (a, b))",
                "INSERT INTO notes SELECT 'a', g, 'text ' || g FROM generate_series(1, 20) g",
                "WAIT FOR CONSUMER notes.v", "SELECT body, v::text FROM notes")
@@ -196,14 +194,14 @@ def requests_and_dead_letters(node, _):
     problems = (expect("the request", (key, {**request, "input": len(request["input"])}), (f"Bearer {KEY}", {"input": 10, "model": "small", "dimensions": 3}))
                 + expect("Retry-After is obeyed", second - first >= 1, True)
                 + expect("without a vector", wrong_rows(rows, True), [("text 7", None)])
-                + expect("dead letters", [row[-1] for row in run(node.server, "SHOW DEAD LETTERS FOR notes.v")], [{"key": {"a": "a", "b": 7}}]))
+                + expect("dead letters", [row[-1] for row in run(node, "SHOW DEAD LETTERS FOR notes.v")], [{"key": {"a": "a", "b": 7}}]))
     endpoint.requests.clear()
-    run(node.server, "UPDATE notes SET body = body WHERE b = 7", "WAIT FOR CONSUMER notes.v")
+    run(node, "UPDATE notes SET body = body WHERE b = 7", "WAIT FOR CONSUMER notes.v")
     for _ in range(2):
-        run(node.server, "UPDATE notes SET v = NULL WHERE b = 1", "WAIT FOR CONSUMER notes.v")
+        run(node, "UPDATE notes SET v = NULL WHERE b = 1", "WAIT FOR CONSUMER notes.v")
     problems += expect("only what has become pending is sent", [request["input"] for *_, request in endpoint.requests], [["text 1"]] * 2)
     refused.clear()
-    rows = run(node.server, "ALTER CONSUMER notes.v RETRY DEAD LETTERS", "SELECT body, v::text FROM notes")
+    rows = run(node, "ALTER CONSUMER notes.v RETRY DEAD LETTERS", "SELECT body, v::text FROM notes")
     return problems + expect("after a retry", wrong_rows(rows, True), [])
 
 
@@ -211,60 +209,60 @@ def text_changes_during_call(node, _):
     """The call holds no lock, its lag is visible, and its vector is discarded. Triggers and policies do not concern it."""
     is_called, may_answer = threading.Event(), threading.Event()
     endpoint = Endpoint(lambda _: is_called.set() or not may_answer.wait() or None)
-    run(node.server, endpoint.model("slow"), "CREATE ROLE ada; GRANT USAGE ON MODEL slow TO ada",
+    run(node, endpoint.model("slow"), "CREATE ROLE ada; GRANT USAGE ON MODEL slow TO ada",
         "CREATE TABLE races (id int PRIMARY KEY, body text, n int DEFAULT 0, v vector(3) EMBED (body) USING slow)",
         "CREATE FUNCTION counted() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.n := OLD.n + 1; RETURN NEW; END $$",
         "CREATE TRIGGER counted BEFORE UPDATE ON races FOR EACH ROW EXECUTE FUNCTION counted()",
         "ALTER TABLE races OWNER TO ada, ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY",
         "CREATE CHANGE STREAM raced ON races", "INSERT INTO races VALUES (1, 'first')")
     is_called.wait(60)
-    state = run(node.server, "UPDATE races SET body = 'second'", "SELECT state, lag > 0 FROM ndb_consumers WHERE name = 'races.v'")
+    state = run(node, "UPDATE races SET body = 'second'", "SELECT state, lag > 0 FROM ndb_consumers WHERE name = 'races.v'")
     may_answer.set()
-    versions = run(node.server, "WAIT FOR CONSUMER races.v", "SELECT after ->> 'body', after ->> 'v' FROM STREAM raced")
+    versions = run(node, "WAIT FOR CONSUMER races.v", "SELECT after ->> 'body', after ->> 'v' FROM STREAM raced")
     return (expect("during the call", state, [("running", True)])
             + expect("versions", (len(versions), wrong_rows(versions, False), wrong_rows(versions[-1:], True)), (3, [], []))
-            + expect("trigger calls", run(node.server, "SELECT n FROM races"), [(1,)]))
+            + expect("trigger calls", run(node, "SELECT n FROM races"), [(1,)]))
 
 
 def expired_rows(node, _):
     """A row that takes the key and the text of an expired one gets a vector."""
-    run(node.server, Endpoint().model("quick"),
+    run(node, Endpoint().model("quick"),
         "CREATE TABLE cached (body text PRIMARY KEY, v vector(3) EMBED (body) USING quick) WITH (engine = 'kv', ttl = '1 day')",
         "INSERT INTO cached (body, expires_at) VALUES ('a', now() - interval '1 day')", "WAIT FOR CONSUMER cached.v")
-    rows = run(node.server, "INSERT INTO cached (body) VALUES ('a')", "WAIT FOR CONSUMER cached.v", "SELECT body, v::text FROM cached")
+    rows = run(node, "INSERT INTO cached (body) VALUES ('a')", "WAIT FOR CONSUMER cached.v", "SELECT body, v::text FROM cached")
     return expect("after an expired row", (len(rows), wrong_rows(rows, True)), (1, []))
 
 
 def queries(node, options):
     endpoint = Endpoint()
-    run(node.server, endpoint.model("plain", ", batch_size = 500"), "CREATE TABLE many (id int PRIMARY KEY, body text)",
+    run(node, endpoint.model("plain", ", batch_size = 500"), "CREATE TABLE many (id int PRIMARY KEY, body text)",
         f"INSERT INTO many SELECT g, 'text ' || g FROM generate_series(1, {options.scan}) g")
     started = time.monotonic()
-    rows = run(node.server, "ALTER TABLE many ADD v vector(3) EMBED (body) USING plain", "WAIT FOR CONSUMER many.v", "SELECT body, v::text FROM many")
+    rows = run(node, "ALTER TABLE many ADD v vector(3) EMBED (body) USING plain", "WAIT FOR CONSUMER many.v", "SELECT body, v::text FROM many")
     print(f"{len(rows)} rows filled in {time.monotonic() - started:.1f} s, with {len(endpoint.requests)} requests")
     problems = expect("old rows", wrong_rows(rows, True), [])
-    run(node.server, "CREATE INDEX nearest ON many USING hnsw (v vector_l2_ops)")
+    run(node, "CREATE INDEX nearest ON many USING hnsw (v vector_l2_ops)")
     endpoint.requests.clear()
     nearest = "SELECT id, v <-> embed('plain', {0}) FROM many ORDER BY v <-> embed('plain', {0}) LIMIT 1"
-    with connect(node.server) as connection:
+    with connect(node) as connection:
         problems += expect("the nearest", connection.execute(nearest.format("%(t)s"), {"t": "text 5"}).fetchall(), [(5, 0)])
     problems += expect("requests of a query", len(endpoint.requests), 1)
-    plan = str(run(node.server, "EXPLAIN ANALYZE " + nearest.format("'text 6'")))
+    plan = str(run(node, "EXPLAIN ANALYZE " + nearest.format("'text 6'")))
     problems += expect(f"the index is used in {plan}", "nearest" in plan, True)
     fused = "SELECT id FROM many ORDER BY rrf(v <-> embed('plain', 'text 8'), v <=> embed('plain', 'text 8')) DESC LIMIT 1"
-    problems += expect("rrf", run(node.server, fused), [(8,)])
-    problems += expect("for each row", run(node.server, "SELECT count(*) FROM many WHERE id < 5 AND v = embed('plain', body)"), [(4,)])
+    problems += expect("rrf", run(node, fused), [(8,)])
+    problems += expect("for each row", run(node, "SELECT count(*) FROM many WHERE id < 5 AND v = embed('plain', body)"), [(4,)])
     endpoint.requests.clear()
     best = "SELECT id FROM (VALUES ('text 3'), ('text 4')) q (x), LATERAL (SELECT id FROM many WHERE id < 50 ORDER BY v <-> embed('plain', x) LIMIT 1) z"
-    problems += expect("for each outer row", (run(node.server, best + " ORDER BY id"), len(endpoint.requests)), ([(3,), (4,)], 2))
+    problems += expect("for each outer row", (run(node, best + " ORDER BY id"), len(endpoint.requests)), ([(3,), (4,)], 2))
     answers = [(500, {}, ""), (None, {}, "")]
     endpoint.decide = lambda _: answers.pop() if answers else None
-    problems += expect("after failures", wrong_rows(run(node.server, "SELECT 'x', embed('plain', 'x')::text"), True), [])
+    problems += expect("after failures", wrong_rows(run(node, "SELECT 'x', embed('plain', 'x')::text"), True), [])
     endpoint.decide = lambda _: (500, {}, "")
-    problems += expect("a dead endpoint", failure_of(node.server, "SELECT embed('plain', 'x')"), "39000")
+    problems += expect("a dead endpoint", failure_of(node, "SELECT embed('plain', 'x')"), "39000")
     endpoint.decide = lambda _: time.sleep(5)
-    problems += expect("a timeout", failure_of(node.server, "SET statement_timeout = 200", "SELECT embed('plain', 'x')"), "57014")
-    run(node.server, "DROP TABLE many")
+    problems += expect("a timeout", failure_of(node, "SET statement_timeout = 200", "SELECT embed('plain', 'x')"), "57014")
+    run(node, "DROP TABLE many")
     return problems
 
 
@@ -290,11 +288,11 @@ def memory_of_requests(node, options):
 
 
 def copies_and_secrets(node, options):
-    file, url = f"{node.folder}/dump.sql", "postgres://nodedb@{}/nodedb".format
+    file = f"{node.folder}/dump.sql"
     ndb = lambda *arguments: subprocess.run([options.ndb, *arguments], check=True, capture_output=True)
-    run(node.server, "ALTER CONSUMER notes.v PAUSE", "UPDATE notes SET body = 'pending' WHERE b = 1", "UPDATE notes SET v = '[1,2,3]' WHERE b = 2",
+    run(node, "ALTER CONSUMER notes.v PAUSE", "UPDATE notes SET body = 'pending' WHERE b = 1", "UPDATE notes SET v = '[1,2,3]' WHERE b = 2",
         "CREATE EXTENSION pg_stat_statements", "CREATE MATERIALIZED VIEW asked AS SELECT embed('picky', 'x') AS v", f"BACKUP TO '{node.folder}/backup'")
-    ndb("dump", file, "--url", url(node.server.pg))
+    ndb("dump", file, "--url", node.url())
     ndb("restore", f"{node.folder}/backup", "--data-dir", f"{node.folder}/restored")
     problems = []
     for name in ("loaded", "restored"):
@@ -302,22 +300,22 @@ def copies_and_secrets(node, options):
         try:
             if name == "loaded":
                 run(copy, "CREATE ROLE ada")
-                ndb("load", file, "--url", url(copy.pg))
+                ndb("load", file, "--url", copy.url())
             run(copy, "RESUME JOBS")
             for query in ("SHOW MODELS WITH SECRETS", "SELECT table_name, column_name, source_column, model FROM ndb_embeddings ORDER BY 1, 2",
                           "SELECT name FROM ndb_consumers WHERE state = 'paused'"):
-                problems += expect(f"{name}: {query}", run(copy, query), run(node.server, query))
+                problems += expect(f"{name}: {query}", run(copy, query), run(node, query))
             rows = run(copy, "ALTER CONSUMER notes.v RESUME", "WAIT FOR CONSUMERS", "SELECT body, v::text FROM notes")
             problems += expect(f"{name}: vectors", wrong_rows(rows, True), [("text 2", "[1,2,3]")])
         finally:
             copy.kill()
     for wrong in ("CREATE MODEL m WITH (api_key = '{}')", "CREATE MODEL m WITH (api_key '{}')", "CREATE MODEL m WITH (api_key = '{}", "ALTER MODEL picky SET (batch_size = '{}')",
                   "CREATE OR REPLACE MODEL m WITH (api_key = '{}')"):
-        problems += expect(f"refused: {wrong}", bool(failure_of(node.server, wrong.format(KEY))), True)
+        problems += expect(f"refused: {wrong}", bool(failure_of(node, wrong.format(KEY))), True)
     statistics = "SELECT query FROM pg_stat_statements"
-    shown = str([run(node.server, query) for query in ("TABLE ndb_audit", "SHOW MODELS", "TABLE ndb_consumers", statistics)])
-    node.server.stop()
-    return problems + expect("the key is shown", KEY in shown + node.server.tail(1 << 24), False)
+    shown = str([run(node, query) for query in ("TABLE ndb_audit", "SHOW MODELS", "TABLE ndb_consumers", statistics)])
+    node.stop()
+    return problems + expect("the key is shown", KEY in shown + node.tail(1 << 24), False)
 
 
 TEXTS = [
@@ -337,32 +335,19 @@ def local_provider(node, options):
     texts += ["".join(rng.choices("".join(TEXTS[:9]), k=40)) for _ in range(20)]
     expected = SentenceTransformer(name).encode(texts)
     folder = snapshot_download(name, allow_patterns=["*.json", "model.safetensors"])
-    with connect(node.server) as connection:
+    with connect(node) as connection:
         connection.execute("CREATE MODEL named WITH (provider = 'local', model = 'all-MiniLM-L6-v2')")
         connection.execute(f"CREATE MODEL in_folder WITH (provider = 'local', model = '{folder}')")
         connection.execute("CREATE TABLE texts (id int PRIMARY KEY, body text, v vector(384) EMBED (body) USING named)")
         connection.cursor().executemany("INSERT INTO texts VALUES (%s, %s)", list(enumerate(texts)))
-    node.kill()
-    node.start(2)
-    found = run(node.server, "WAIT FOR CONSUMERS", "SELECT v::text FROM texts ORDER BY id")
-    found += run(node.server, f"SELECT embed('in_folder', body)::text FROM texts WHERE id < {len(TEXTS)} ORDER BY id")
+    node.restart(2)
+    found = run(node, "WAIT FOR CONSUMERS", "SELECT v::text FROM texts ORDER BY id")
+    found += run(node, f"SELECT embed('in_folder', body)::text FROM texts WHERE id < {len(TEXTS)} ORDER BY id")
     # Both are normalised, which this checks too.
     cosines = [float(expected[at % len(texts)] @ json.loads(v)) for at, (v,) in enumerate(found)]
     print(f"{len(cosines)} vectors, the least cosine is {min(cosines):.7f}")
-    wrong = [failure_of(node.server, f"CREATE MODEL m WITH (provider = 'local', model = '{model}')") for model in ("../up", "/nowhere")]
+    wrong = [failure_of(node, f"CREATE MODEL m WITH (provider = 'local', model = '{model}')") for model in ("../up", "/nowhere")]
     return expect("wrong names", wrong, ["39000"] * 2) + expect("cosines", [(texts[at % len(texts)], c) for at, c in enumerate(cosines) if abs(1 - c) > 0.001], [])
-
-
-class Node:
-    def __init__(self, ndb):
-        self.ndb, self.folder = ndb, tempfile.mkdtemp(prefix="embeddings-")
-        self.start(2)
-
-    def start(self, cores):
-        self.server = Server(self.ndb, f"{self.folder}/data", cores, ["--shards", "4", "--outbound-allow", "127.0.0.1,huggingface.co"])
-
-    def kill(self):
-        self.server.kill()
 
 
 def main():
@@ -377,7 +362,8 @@ def main():
     options = parser.parse_args()
     checks = [under_kills, requests_and_dead_letters, text_changes_during_call, expired_rows, queries, memory_of_requests, copies_and_secrets]
     checks += [in_a_cluster] * options.cluster
-    node, results = Node(options.ndb), []
+    settings = ["--shards", "4", "--outbound-allow", "127.0.0.1,huggingface.co"]
+    node, results = Server(options.ndb, cores=2, options=settings), []
     try:
         for check in [local_provider] if options.local else checks:
             results.append(check(node, options))
@@ -387,7 +373,7 @@ def main():
     print(f"seed {options.seed}\nembeddings: {results.count([])} passed {len(results) - results.count([])} failed")
     if any(results):
         sys.exit(f"the data is in {node.folder}")
-    shutil.rmtree(node.folder)
+    node.close()
 
 
 if __name__ == "__main__":

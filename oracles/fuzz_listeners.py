@@ -179,13 +179,8 @@ def encrypted(connection):
 # ---- the server afterwards ----------------------------------------------------------------------
 
 
-def resident_kb(server):
-    with open(f"/proc/{server._process.pid}/status") as status:
-        return int(re.search(r"VmRSS:\s+(\d+)", status.read())[1])
-
-
 def files(server):
-    return len(os.listdir(f"/proc/{server._process.pid}/fd"))
+    return len(os.listdir(f"/proc/{server.pid}/fd"))
 
 
 def settle(server, before, limit_s=15):
@@ -193,7 +188,7 @@ def settle(server, before, limit_s=15):
     until = time.monotonic() + limit_s
     while files(server) > before + 3 and time.monotonic() < until:
         time.sleep(0.1)
-    return files(server), resident_kb(server)
+    return files(server), server.status("VmRSS")
 
 
 def panics(server):
@@ -204,8 +199,8 @@ def panics(server):
 def check(server, clients, before):
     """What is wrong with the server now."""
     problems = []
-    if server._process.poll() is not None:
-        return [f"the server has ended with status {server._process.returncode}"]
+    if server.has_exited():
+        return [f"the server has ended with status {server.process.returncode}"]
     for kind, client in clients.items():
         try:
             client(getattr(server, kind))
@@ -243,11 +238,11 @@ def main():
                     fuzzer.join()
                 problems = check(server, clients, before)
                 sent = sum(fuzzer.sent for fuzzer in fuzzers)
-                print(f"{kind}{' over TLS' * tls}: {sent} connections, memory {before[1]} kB, then {resident_kb(server)} kB", flush=True)
+                print(f"{kind}{' over TLS' * tls}: {sent} connections, memory {before[1]} kB, then {server.status('VmRSS')} kB", flush=True)
                 for problem in problems:
                     print(f"  {problem}")
                 passed, failed = passed + (not problems), failed + bool(problems)
-                if server._process.poll() is not None:
+                if server.has_exited():
                     break
     print(f"listeners: {passed} passed {failed} failed")
     sys.exit(bool(failed))

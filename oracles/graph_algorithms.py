@@ -79,8 +79,7 @@ class Run:
         self.answers = {}
 
     def connect(self):
-        host, port = self.server.pg.rsplit(":", 1)
-        return psycopg.connect(host=host, port=port, user="nodedb", dbname="nodedb", autocommit=True, sslmode="disable")
+        return psycopg.connect(self.server.url(), autocommit=True, sslmode="disable")
 
     def check(self, is_right, what):
         self.passed += bool(is_right)

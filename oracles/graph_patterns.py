@@ -460,8 +460,7 @@ class Run:
         self.both(["ROLLBACK"])
 
     def connect(self):
-        host, port = self.server.pg.rsplit(":", 1)
-        return psycopg.connect(host=host, port=port, user="nodedb", dbname="nodedb", autocommit=True)
+        return psycopg.connect(self.server.url(), autocommit=True)
 
     def run(self, name, engine, count):
         self.db = self.connect()

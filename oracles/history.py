@@ -25,7 +25,7 @@ from datetime import datetime, timedelta, timezone
 import psycopg
 
 import portions
-from combinations.node import ClusterNode, Node
+from combinations.node import ConnectedCluster, ConnectedServer
 
 OPEN = 2**63 - 1
 MICROSECOND = timedelta(microseconds=1)
@@ -163,7 +163,7 @@ def now():
 
 def connect(node, follower_reads=False):
     options = "-c statement_timeout=120s -c vector_recall=1" + " -c follower_reads=on" * follower_reads
-    return psycopg.connect(node.url, autocommit=True, options=options)
+    return psycopg.connect(node.url(), autocommit=True, options=options)
 
 
 def item(rng):
@@ -253,7 +253,7 @@ class Run:
     def __init__(self, node, options, cores):
         self.node, self.options, self.cores = node, options, cores
         self.rng = random.Random(f"{options.seed} {cores}")
-        self.is_cluster = isinstance(node, ClusterNode)
+        self.is_cluster = isinstance(node, ConnectedCluster)
         self.counts, self.problems = collections.Counter(), []
         # For each acknowledged receipt: the role, and the clock before and after its COMMIT.
         self.receipts = {}
@@ -599,12 +599,12 @@ def main():
     try:
         for cores in map(int, filter(None, options.cores.split(","))):
             started = time.monotonic()
-            with (ClusterNode if options.cluster else Node)(options.ndb, f"{folder}/{cores}", cores) as node:
+            with (ConnectedCluster if options.cluster else ConnectedServer)(options.ndb, f"{folder}/{cores}", cores) as node:
                 run = Run(node, options, cores)
                 results += run.run()
             print(f"{cores} cores, {time.monotonic() - started:.0f} s: " + ", ".join(f"{n} {what}" for what, n in run.counts.items()), flush=True)
         if options.programs:
-            with Node(options.ndb, f"{folder}/portions", 2) as node, portions.MariaDb(f"{folder}/mariadb") as mariadb:
+            with ConnectedServer(options.ndb, f"{folder}/portions", 2) as node, portions.MariaDb(f"{folder}/mariadb") as mariadb:
                 results += portions.compare(node.connection, mariadb, options.seed, options.programs)
     finally:
         shutil.rmtree(folder)

@@ -218,7 +218,7 @@ def traces(start, arguments):
     # Two-phase commit.
     rows(server, "INSERT INTO orders SELECT n, 'private' FROM generate_series(10, 30) n", traceparent=parent(2))
     wait_for(2, f"{request}/INSERT/trigger orders.seeing")
-    with psycopg.connect(f"postgresql://nodedb@{server.pg}/nodedb") as connection:
+    with psycopg.connect(server.url()) as connection:
         connection.execute(f"INSERT INTO orders VALUES (2, 'private') /*traceparent='{parent(3)}'*/")
     wait_for(3, "/COMMIT/trigger orders.seeing")
     rows(server, "SELECT count(*) FROM orders WHERE note <> 'private'", traceparent=parent(4))

@@ -84,8 +84,7 @@ class Run:
             print(f"FAILED: {what}\n  got      {got}\n  expected {expected}")
 
     def connect(self):
-        host, port = self.server.pg.rsplit(":", 1)
-        return psycopg.connect(host=host, port=port, user="nodedb", dbname="nodedb", autocommit=True)
+        return psycopg.connect(self.server.url(), autocommit=True)
 
     def ask(self, sql):
         return self.db.execute(sql).fetchall()

@@ -317,7 +317,7 @@ class Run:
     def __init__(self, options, server):
         self.options, self.server = options, server
         self.draw = Draw(options.seed)
-        self.writers = [psycopg.connect(f"postgres://nodedb@{server.pg}/nodedb", autocommit=True) for _ in range(2)]
+        self.writers = [psycopg.connect(server.url(), autocommit=True) for _ in range(2)]
         self.http = http.client.HTTPConnection(server.http)
         self.compared = self.writes = 0
         for sql in SCHEMA.replace("TEXT_OPTIONS", TEXT_OPTIONS[options.seed % len(TEXT_OPTIONS)]).split(";"):

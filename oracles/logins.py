@@ -29,20 +29,15 @@ IDLE_MAX_KB, SLOWER_MAX = 40, 1.10
 ROWS = 10_000
 
 
-def resident_kb(server):
-    with open(f"/proc/{server._process.pid}/status") as status:
-        return int(re.search(r"VmRSS:\s+(\d+)", status.read())[1])
-
-
 def idle(server, number):
     """The memory of the server for each of many idle sessions over TLS."""
     # The first ones make what all share.
     first = [connect(server.pg, sslmode="require") for _ in range(20)]
-    before, started = resident_kb(server), time.monotonic()
+    before, started = server.status("VmRSS"), time.monotonic()
     connections = [connect(server.pg, sslmode="require") for _ in range(number)]
     seconds = time.monotonic() - started
     time.sleep(1)
-    each = (resident_kb(server) - before) / number
+    each = (server.status("VmRSS") - before) / number
     assert connections[-1].pgconn.ssl_in_use
     for connection in first + connections:
         connection.close()

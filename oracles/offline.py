@@ -47,7 +47,7 @@ def key_text(key):
 
 
 class Replica:
-    """A replica of one table. `node.server` is looked up for each request, since a restart changes its port."""
+    """A replica of one table. `node.http` is looked up for each request, since a restart changes its port."""
 
     BUCKETS = 7
 
@@ -58,7 +58,7 @@ class Replica:
         self.changes, self.refused, self.received, self.skew_us = [], {}, [], 0
 
     def post(self, route, **body):
-        connection = http.client.HTTPConnection(self.node.server.http, timeout=PATIENCE_S)
+        connection = http.client.HTTPConnection(self.node.http, timeout=PATIENCE_S)
         try:
             body = json.dumps({"replica": self.name, "text": self.is_text, **body})
             connection.request("POST", f"/v1/sync/{route}", body, {"Content-Type": "application/json", **self.login})
@@ -117,22 +117,13 @@ class Replica:
         return self.values()
 
 
-class Node:
-    def __init__(self, ndb, folder, cores=2):
-        self.ndb, self.folder = ndb, folder
-        self.start(cores)
-
-    def start(self, cores):
-        self.server = Server(self.ndb, self.folder, cores, ["--shards", "4"])
-        self.url = f"postgres://nodedb@{self.server.pg}/nodedb"
-
-    def kill(self):
-        self.server.kill()
+def four_shards(ndb, data_dir, cores=2):
+    return Server(ndb, data_dir, cores, ["--shards", "4"])
 
 
 def run(node, *statements):
     """The sorted rows of the last statement."""
-    with psycopg.connect(node.url, autocommit=True) as connection:
+    with psycopg.connect(node.url(), autocommit=True) as connection:
         cursor = [connection.execute(sql) for sql in statements][-1]
         return sorted(cursor.fetchall(), key=repr) if cursor.description else None
 
@@ -236,8 +227,7 @@ def under_kills(node, options):
             goal = sum(replica.acknowledged for replica in replicas) + options.changes
             eventually("progress", lambda: bool(errors) or sum(replica.acknowledged for replica in replicas) >= goal, lambda: True)
             if kill < options.kills:
-                node.kill()
-                node.start(1 + kill % 3)
+                node.restart(1 + kill % 3)
     finally:
         stop.set()
         for thread in threads:
@@ -260,9 +250,9 @@ def under_kills(node, options):
 
 
 def in_a_cluster(node, options):
-    from combinations.node import ClusterNode
+    from combinations.node import ConnectedCluster
 
-    with ClusterNode(options.ndb, f"{node.folder}-cluster", 1) as cluster:
+    with ConnectedCluster(options.ndb, f"{node.data_dir}-cluster", 1) as cluster:
         under_kills(cluster, argparse.Namespace(**{**vars(options), "kills": (options.kills + 2) // 3}))
         expect("CHECK CLUSTER", run(cluster, "CHECK CLUSTER"), [])
 
@@ -355,7 +345,7 @@ def schema_changes(node, _):
         columns = ", ".join(f"{name}::text" for (name,) in run(node, "SELECT attname FROM pg_attribute WHERE attrelid = 'shapes'::regclass AND attname IN ('more', 'other')"))
         found = sorted(((row[0], row[1], *([str(row[-1])] if columns else [])) for row in replica.pulled()), key=repr)
         expect(sql, found, run(node, f"SELECT k::text, n::text{columns and ', ' + columns} FROM shapes"))
-    with psycopg.connect(node.url) as connection, connection.cursor().copy("COPY shapes (k, n) FROM STDIN") as copy:
+    with psycopg.connect(node.url()) as connection, connection.cursor().copy("COPY shapes (k, n) FROM STDIN") as copy:
         copy.write("copy\t1\n")
     expect("COPY is stamped", (len(replica.pulled()), all(row["version"] for row in replica.rows.values())), (1, True))
 
@@ -366,8 +356,8 @@ def subscribers(node, options):
     run(node, table.format(", CHECK (body <> 'bad')") + " WITH (sync = true, sync_counters = 'hits')", "GRANT ALL ON shared TO ada, bob",
         "ALTER TABLE shared ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON shared USING (reader IS NULL OR reader = current_user)",
         f"INSERT INTO shared (id, hits, reader) VALUES ('total', 0, NULL), ('{HIDDEN}ada', 0, 'bob'), ('filtered', -1, NULL)")
-    nodes = {user: Node(options.ndb, f"{node.folder}-{user}", 1) for user in ("ada", "bob")}
-    connection = lambda user: f"CONNECTION 'http://{user}:{PASSWORD}@{node.server.http}/nodedb'"
+    nodes = {user: four_shards(options.ndb, f"{node.data_dir}-{user}", 1) for user in ("ada", "bob")}
+    connection = lambda user: f"CONNECTION 'http://{user}:{PASSWORD}@{node.http}/nodedb'"
     draw, added = random.Random(options.seed), 0
 
     def settle():
@@ -392,8 +382,7 @@ def subscribers(node, options):
                 added += 1
             if kill < options.kills:
                 victim = [nodes["ada"], node, nodes["bob"]][kill % 3]
-                victim.kill()
-                victim.start(1 + kill % 2)
+                victim.restart(1 + kill % 2)
                 for user, local in nodes.items():
                     run(local, f"ALTER SUBSCRIPTION s {connection(user)}")
         settle()
@@ -411,9 +400,9 @@ def subscribers(node, options):
         for wrong in ('CREATE SUBSCRIPTION x CONNECTION "{}"', "CREATE SUBSCRIPTION x CONNECTION 'u:{}@h' FOR TABLE shared", "ALTER SUBSCRIPTION s CONNECTION 'http://u:{}"):
             expect(wrong, bool(failure_of(run, ada, wrong.format(PASSWORD))), True)
         shown = str([run(ada, query) for query in ("TABLE ndb_audit", "TABLE ndb_subscriptions", "SELECT query FROM pg_stat_statements")])
-        expect("the password is shown", PASSWORD in shown + ada.server.tail(1 << 24), False)
+        expect("the password is shown", PASSWORD in shown + ada.tail(1 << 24), False)
         run(ada, "DROP SUBSCRIPTION s", "TRUNCATE shared")
-        ada.server.stop()
+        ada.stop()
     finally:
         for local in nodes.values():
             local.kill()
@@ -424,10 +413,10 @@ def hard_cases(node, options):
     create_users(node)
     table = "CREATE TABLE tree (id int PRIMARY KEY, up int REFERENCES tree, v int UNIQUE, n int)"
     run(node, table + " WITH (sync = true, sync_counters = 'n')", "INSERT INTO tree VALUES (1, NULL, 1, 0), (9, NULL, NULL, 100)")
-    local, is_done = Node(options.ndb, f"{node.folder}-local", 1), lambda: [(0, None)]
+    local, is_done = four_shards(options.ndb, f"{node.data_dir}-local", 1), lambda: [(0, None)]
     state = lambda: run(local, "SELECT pending, last_error FROM ndb_subscriptions")
     try:
-        run(local, table, f"CREATE SUBSCRIPTION s CONNECTION 'http://{node.server.http}' FOR TABLE tree; ALTER SUBSCRIPTION s DISABLE",
+        run(local, table, f"CREATE SUBSCRIPTION s CONNECTION 'http://{node.http}' FOR TABLE tree; ALTER SUBSCRIPTION s DISABLE",
             "INSERT INTO tree VALUES (9, NULL, NULL, 0), (5, 4, NULL, 0), (4, NULL, NULL, 0); UPDATE tree SET n = n + 1 WHERE id = 9", "ALTER SUBSCRIPTION s ENABLE")
         eventually("the first changes", state, is_done)
         expect("the first changes", run(node, "SELECT id, n FROM tree"), [(1, 0), (4, 0), (5, 0), (9, 101)])
@@ -457,9 +446,9 @@ def exact_values(node, options):
     table, shown = "CREATE TABLE exact (id numeric PRIMARY KEY, i interval, n numeric, f float8)", "SELECT exact::text FROM exact"
     run(node, table + " WITH (sync = true)", "INSERT INTO exact VALUES (1e20, '1 mon', 1.0, 0)")
     expect("a long key", failure_of(Replica(node, "long", "exact").write("delete", 10**20 + 1).push), "22003")
-    local = Node(options.ndb, f"{node.folder}-exact", 1)
+    local = four_shards(options.ndb, f"{node.data_dir}-exact", 1)
     try:
-        run(local, table, f"CREATE SUBSCRIPTION s CONNECTION 'http://{node.server.http}' FOR TABLE exact")
+        run(local, table, f"CREATE SUBSCRIPTION s CONNECTION 'http://{node.http}' FOR TABLE exact")
         eventually("the first pull", lambda: run(local, shown), lambda: run(node, shown))
         run(local, "UPDATE exact SET i = '30 days', n = 1.00, f = '-0'")
         eventually("a push", lambda: run(node, shown), lambda: [(f'({10**20},"30 days",1.00,-0)',)])
@@ -477,17 +466,17 @@ def copies(node, options):
     replica = Replica(node, "keeper", "kept")
     replica.write("insert", 1, set={"A, b": 1}).push()
     replica.pull()
-    run(node, f"BACKUP TO '{node.folder}-backup'")
-    ndb("dump", f"{node.folder}.sql", "--url", node.url)
-    ndb("restore", f"{node.folder}-backup", "--data-dir", f"{node.folder}-restored")
+    run(node, f"BACKUP TO '{node.data_dir}-backup'")
+    ndb("dump", f"{node.data_dir}.sql", "--url", node.url())
+    ndb("restore", f"{node.data_dir}-backup", "--data-dir", f"{node.data_dir}-restored")
     run(node, "INSERT INTO kept VALUES (2, 0)")
     rows = replica.pulled()
     for name in ("loaded", "restored"):
-        copy = Node(options.ndb, f"{node.folder}-{name}", 1)
+        copy = four_shards(options.ndb, f"{node.data_dir}-{name}", 1)
         try:
             if name == "loaded":
                 create_users(copy)
-                ndb("load", f"{node.folder}.sql", "--url", copy.url)
+                ndb("load", f"{node.data_dir}.sql", "--url", copy.url())
             expect(name, run(copy, "TABLE ndb_synced_tables"), run(node, "TABLE ndb_synced_tables"))
             replica.node = node
             expect("the original", replica.pulled(), rows)
@@ -509,7 +498,7 @@ def main():
     options = parser.parse_args()
     checks = [under_kills, merge_rules, rights, schema_changes, subscribers, hard_cases, exact_values, copies] + [in_a_cluster] * options.cluster
     checks, folder, failed = [check for check in checks if options.only in (None, check.__name__)], tempfile.mkdtemp(prefix="offline-"), 0
-    node = Node(options.ndb, f"{folder}/server")
+    node = four_shards(options.ndb, f"{folder}/server")
     try:
         for check in checks:
             try:

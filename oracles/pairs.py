@@ -15,7 +15,7 @@ import threading
 import time
 
 from pair_kinds import KINDS, objects_for
-from trials import Node, Outcome, Stopped, attempt, batch_options, must, run_batches
+from trials import TrialServer, Outcome, Stopped, attempt, batch_options, must, run_batches
 
 EXCUSED_CLASSES = ("40", "42", "2B", "55")
 # A change that neither ends nor shows a wait for a lock within this time counts as waiting.
@@ -220,7 +220,7 @@ def difference(left, right):
 
 def unexplained(ndb, orders, state):
     """Runs pairs in the given orders on a new server. Returns what differs, for each pair with a difference."""
-    with Node(ndb, settings=SETTINGS) as node:
+    with TrialServer(ndb, settings=SETTINGS) as node:
         database = Database(node)
         found = {pair: database.run_serially(pair, order) for pair, order in orders.items()}
         serial = state_of(node)
@@ -234,7 +234,7 @@ def without_stored_rows(lines):
 
 def check_batch(ndb, pairs):
     """Returns (pair, text) for each finding. Raises Stopped for one that cannot be assigned to a pair."""
-    with Node(ndb, settings=SETTINGS) as node:
+    with TrialServer(ndb, settings=SETTINGS) as node:
         database = Database(node)
         orders = {pair: database.race(pair) for pair in pairs}
         found = [(pair, "an internal error") for pair in pairs if any(outcome.is_internal for outcome in pair.outcomes)]

@@ -15,7 +15,8 @@ The two differ by design, and the programs allow for it:
 import os
 import random
 import subprocess
-import time
+
+from server import Process
 from datetime import date, timedelta
 from decimal import Decimal
 
@@ -31,23 +32,20 @@ KEYS = [
 ]
 
 
-class MariaDb:
+class MariaDb(Process):
     """A server without users, on a socket in its own folder."""
 
+    name = "MariaDB"
+
     def __init__(self, folder):
+        super().__init__(folder)
         os.mkdir(folder)
         self._client = ["mariadb", "--no-defaults", f"--socket={folder}/socket", "--batch", "--skip-column-names", "--force"]
         server = ["/usr/sbin/mariadbd", "--no-defaults", f"--datadir={folder}", f"--socket={folder}/socket", "--skip-networking",
                   "--skip-grant-tables", "--innodb-log-file-size=8M", "--innodb-flush-log-at-trx-commit=0", "--default-time-zone=+00:00"]
-        with open(f"{folder}.log", "w+") as log:
-            self._process = subprocess.Popen(server + ["--user=root"] * (os.getuid() == 0), stderr=log)
-            deadline = time.monotonic() + 120
-            while subprocess.run([*self._client, "-e", "CREATE DATABASE d"], capture_output=True).returncode:
-                if self._process.poll() is not None or time.monotonic() > deadline:
-                    self._process.kill()
-                    log.seek(0)
-                    raise SystemExit(f"MariaDB does not start:\n{log.read()}")
-                time.sleep(0.1)
+        self.launch(server + ["--user=root"] * (os.getuid() == 0))
+        create = [*self._client, "-e", "CREATE DATABASE d"]
+        self.wait_until(lambda: subprocess.run(create, capture_output=True).returncode == 0, 0.1)
 
     def run(self, statements):
         """For each statement its rows, or None if it violates a constraint."""
@@ -64,13 +62,6 @@ class MariaDb:
             assert all(code in ("1062", "4025") for _, code, _ in errors), f"{sql}: {errors}"
             answers.append(None if errors else rows)
         return answers
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        self._process.kill()
-        self._process.wait()
 
 
 def write(rng, has_nulls):

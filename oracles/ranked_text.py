@@ -293,8 +293,7 @@ class Table:
 
 
 def connect(server):
-    host, port = server.pg.rsplit(":", 1)
-    return psycopg.connect(host=host, port=port, user="nodedb", dbname="nodedb", sslmode="disable", autocommit=True)
+    return psycopg.connect(server.url(), sslmode="disable", autocommit=True)
 
 
 def against_the_model(arguments, directory):

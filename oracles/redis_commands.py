@@ -15,12 +15,11 @@ import http.client
 import os
 import random
 import shutil
-import signal
 import socket
-import subprocess
 import sys
-import tempfile
 import time
+
+from server import Redis, Server
 
 UNORDERED = {"SMEMBERS", "SINTER", "SUNION", "SDIFF", "HKEYS", "HVALS", "KEYS"}
 SHOWN = 12
@@ -321,16 +320,6 @@ def is_rounded(command, own, other):
     return own != other and abs(float(own) - float(other)) <= abs(float(other)) * 1e-15
 
 
-def serve(command, **options):
-    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, start_new_session=True, text=True, **options)
-
-
-def free_port():
-    with socket.socket() as found:
-        found.bind(("127.0.0.1", 0))
-        return found.getsockname()[1]
-
-
 def answer_early(port, http_address):
     """Gives the first database the durability 'interval'. The first write makes its tables."""
     Connection(port, 2).ask([["DEL", "first"]])
@@ -344,29 +333,15 @@ def answer_early(port, http_address):
 @contextlib.contextmanager
 def servers(arguments):
     """The ports of both."""
-    folder = tempfile.mkdtemp(prefix="ndb-commands-")
-    port = free_port()
-    redis = serve([arguments.redis, "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--hz", "500", "--dir", folder])
-    own = serve([
-        arguments.ndb, "serve", "--data-dir", os.path.join(folder, "data"), "--cores", str(arguments.cores),
-        "--pg-port", "0", "--http-port", "0", "--native-port", "0", "--resp-port", "0",
-    ])
-    try:
-        ready = own.stdout.readline()
-        own_port = int(ready.split("resp=")[1].split(":")[1])
+    with (
+        Redis(["--hz", "500"], arguments.redis) as redis,
+        Server(arguments.ndb, cores=arguments.cores, options=["--resp-port", "0"]) as own,
+    ):
+        _, own_port = own.address("resp")
         if arguments.durability == "interval":
-            answer_early(own_port, ready.split("http=")[1].split()[0])
-        for _ in range(100):
-            with contextlib.suppress(OSError):
-                socket.create_connection(("127.0.0.1", port)).close()
-                break
-            time.sleep(0.05)
-        yield own_port, port
-    finally:
-        for server in (own, redis):
-            server.send_signal(signal.SIGTERM)
-            server.wait()
-        shutil.rmtree(folder, ignore_errors=True)
+            answer_early(own_port, own.http)
+        yield own_port, int(redis.port)
+        own.stop()
 
 
 def drawn(commands):

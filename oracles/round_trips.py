@@ -230,7 +230,7 @@ class Run:
         self.ndb, self.server, self.folder, self.problems = ndb, server, folder, []
 
     def url(self, database):
-        return f"postgres://nodedb@{self.server.pg}/{database}"
+        return self.server.url(database)
 
     def make(self, connection, statements):
         """A statement may be refused with 0A000: what is not accepted needs no dump."""

@@ -13,9 +13,7 @@ import argparse
 import glob
 import os
 import random
-import shutil
 import sys
-import tempfile
 import time
 from collections import Counter
 from datetime import datetime, timedelta, timezone
@@ -110,14 +108,17 @@ def expected_runs(missed, times, stops):
     return runs
 
 
-class Node:
-    def __init__(self, ndb, folder):
-        self.ndb, self.folder, self.server = ndb, folder, None
+class FakeClockServer(Server):
+    """A server whose wall clock is set from outside, with a connection. The constructor does not start it."""
+
+    def __init__(self, ndb):
         libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1") + glob.glob("/usr/lib*/faketime/libfaketimeMT.so.1")
         if not libraries:
             raise SystemExit("libfaketime is not installed")
+        super().__init__(ndb, is_started=False)
+        self.connection = None
         self.environment = {
-            "LD_PRELOAD": libraries[0], "FAKETIME_TIMESTAMP_FILE": f"{folder}/clock", "FAKETIME_NO_CACHE": "1",
+            "LD_PRELOAD": libraries[0], "FAKETIME_TIMESTAMP_FILE": f"{self.folder}/clock", "FAKETIME_NO_CACHE": "1",
             "FAKETIME_DONT_FAKE_MONOTONIC": "1", "FAKETIME_FORCE_MONOTONIC_FIX": "0", "TZ": "UTC",
         }
 
@@ -126,21 +127,21 @@ class Node:
             file.write(f"{datetime.fromtimestamp(seconds, timezone.utc):%Y-%m-%d %H:%M:%S}")
         os.replace(f"{self.folder}/next", f"{self.folder}/clock")
 
-    def start(self, cores):
-        self.server = Server(self.ndb, f"{self.folder}/data", cores, environment=self.environment)
-        host, port = self.server.pg.rsplit(":", 1)
-        self.connection = psycopg.connect(host=host, port=port, user="nodedb", dbname="nodedb", autocommit=True)
+    def start(self, cores=None):
+        super().start(cores)
+        self.connection = psycopg.connect(self.url(), autocommit=True)
 
     def kill(self):
-        self.server.kill()
-        self.connection.close()
+        super().kill()
+        if self.connection:
+            self.connection.close()
 
     def settle(self):
         """Waits until no schedule is due."""
         deadline = time.monotonic() + 600
         while self.connection.execute("SELECT count(*) FROM ndb_schedules WHERE next_run <= now()").fetchone()[0]:
             if time.monotonic() > deadline:
-                raise SystemExit(f"schedules stay due\n{self.server.tail()}")
+                raise SystemExit(f"schedules stay due\n{self.tail()}")
             time.sleep(0.2)
 
 
@@ -162,8 +163,7 @@ def simulate(node, rng, schedules, stops):
             node.set_clock(now)
             node.start(rng.choice([1, 2, 4]))
             time.sleep(rng.random() / 10)
-            node.kill()
-            node.start(2)
+            node.restart(2)
             kills += 2
         node.set_clock(now)
         node.settle()
@@ -187,15 +187,9 @@ def main():
     rng, end = random.Random(options.seed), int((START + timedelta(days=365)).timestamp())
     schedules = draw_schedules(rng, options, end)
     stops = draw_stops(rng, options.jumps, schedules, end)
-    folder = tempfile.mkdtemp(prefix="schedules-")
-    node = Node(options.ndb, folder)
-    try:
+    with FakeClockServer(options.ndb) as node:
         kills = simulate(node, rng, schedules, stops)
         rows = node.connection.execute("SELECT schedule, extract(epoch FROM due)::bigint FROM runs").fetchall()
-    finally:
-        if node.server:
-            node.server.kill()
-        shutil.rmtree(folder)
     failed = 0
     for number, (expression, zone, missed, times) in enumerate(schedules):
         found = Counter(due for schedule, due in rows if schedule == number)

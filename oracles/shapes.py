@@ -31,7 +31,6 @@ import tempfile
 
 import psycopg
 
-from channels import address
 from exact_shapes import OVERLAYS, Pair
 from server import Server
 
@@ -407,8 +406,7 @@ def main():
     folder, tally = tempfile.mkdtemp(prefix="shapes-"), Tally(options.show)
     server = Server(options.ndb, os.path.join(folder, "data"), options.cores)
     try:
-        host, port = address(server.pg)
-        with connect(f"host={host} port={port} user=nodedb dbname=nodedb") as connection:
+        with connect(server.url()) as connection:
             prepare(connection, expected["pairs"])
             compare(connection, expected, tally)
             print(f"{len(expected['pairs'])} pairs, {len(questions())} questions: {tally.passed} answers agree")

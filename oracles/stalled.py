@@ -7,7 +7,6 @@ release build and a quiet machine.
 
 import argparse
 import os
-import re
 import shutil
 import statistics
 import sys
@@ -55,13 +54,12 @@ def rate(server, table, options):
 
 
 def cpu_seconds(server):
-    with open(f"/proc/{server._process.pid}/stat") as file:
+    with open(f"/proc/{server.pid}/stat") as file:
         return sum(map(int, file.read().split()[13:15])) / os.sysconf("SC_CLK_TCK")
 
 
 def peak_mb(server):
-    with open(f"/proc/{server._process.pid}/status") as file:
-        return int(re.search(r"VmHWM:\s*(\d+)", file.read())[1]) // 1024
+    return server.status("VmHWM") // 1024
 
 
 def measure(plain, loaded, options):

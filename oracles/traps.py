@@ -25,11 +25,11 @@ import time
 import urllib.error
 import urllib.request
 
-from trials import PASSWORD, Findings, Node, attempt, must
+from trials import PASSWORD, Findings, TrialServer, attempt, must
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 # The code that composes statements.
-SOURCES = ["nodedb-cli/src/**/*.rs", "nodedb-protocol/src/**/*.rs", "nodedb-control/src/session/**/*.rs", "console/src/**/*.ts*"]
+SOURCES = ["nodedb-cli/src/**/*.rs", "nodedb-protocol/src/**/*.rs", "nodedb-control/src/session/**/*.rs", "nodedb-services/src/**/*.rs", "console/src/**/*.ts*"]
 # These are overloaded first, because a short run takes only a few.
 OFTEN_CALLED = ["exp", "quote_literal", "format_type", "array_to_string", "concat_ws", "format", "abs"]
 # An overload wins where its parameters fit better than those of the built-in function.
@@ -153,7 +153,7 @@ def keep_exchanging(eve, tables, stop):
 
 def tools(node, console):
     """Name: a function that runs the tool as the superuser, and returns its error if it fails."""
-    native, http = f"ndb://nodedb:{PASSWORD}@{node.server.native}", f"http://{node.server.http}"
+    native, http = f"ndb://nodedb:{PASSWORD}@{node.native}", f"http://{node.http}"
 
     def program(*words, cwd=None):
         def run():
@@ -230,7 +230,7 @@ def main():
     parser.add_argument("--no-console", action="store_true", help="leave out the console, which needs Chromium and `npm ci` in console/")
     options = parser.parse_args()
     findings = Findings("traps")
-    with Node(options.ndb) as node:
+    with TrialServer(options.ndb) as node:
         must(node.connect(), SUPERUSER)
         must(node.connect(), "CREATE CHANGE STREAM changes ON admin.notes WHERE exp(id) > 0")
         eve = node.connect(role="eve")

@@ -1,17 +1,15 @@
-"""What `pairs.py`, `edges.py` and `traps.py` share: a server that can be killed and started, and a list of findings."""
+"""What `pairs.py`, `edges.py` and `traps.py` share: a server with its connections, and a list of findings."""
 
 import argparse
 import os
 import random
 import re
-import shutil
 import subprocess
-import tempfile
 import time
 
 import psycopg
 
-from server import Server
+from server import NotReady, Server
 
 PASSWORD = "trials"
 
@@ -20,23 +18,21 @@ class Stopped(Exception):
     """The server has stopped, or does not start."""
 
 
-class Node:
-    """A server on a new data directory. All roles have the same password."""
+class TrialServer(Server):
+    """A server on a new data directory. All roles have the same password. A kill closes the connections."""
 
     def __init__(self, ndb, cores=2, settings=("--memory", "1GB")):
-        self.ndb, self.settings = os.path.abspath(ndb), settings
-        self.folder = tempfile.mkdtemp(prefix="ndb-trial-")
         self._connections = []
-        self.start(cores)
+        super().__init__(os.path.abspath(ndb), cores=cores, options=settings)
 
-    def start(self, cores):
+    def start(self, cores=None):
         try:
-            self.server = Server(self.ndb, f"{self.folder}/data", cores, self.settings)
-        except SystemExit as reason:
+            super().start(cores)
+        except NotReady as reason:
             raise Stopped(str(reason)[-1500:]) from None
 
     def url(self, database="nodedb", role="nodedb"):
-        return f"postgres://{role}:{PASSWORD}@{self.server.pg}/{database}"
+        return super().url(database, role, PASSWORD)
 
     def connect(self, database="nodedb", role="nodedb"):
         connection = psycopg.connect(self.url(database, role), autocommit=True, prepare_threshold=None)
@@ -48,24 +44,13 @@ class Node:
         return subprocess.run([self.ndb, *arguments], input=text or "", capture_output=True, text=True, timeout=900, cwd=self.folder)
 
     def kill(self):
-        self.server.kill()
+        super().kill()
         while self._connections:
             self._connections.pop().close()
 
-    def restart(self, cores):
-        self.kill()
-        self.start(cores)
-
     def panics(self):
         """The lines of the server's log that report a panic."""
-        return [line[:300] for line in self.server.tail(1 << 20).splitlines() if "panicked" in line]
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        self.kill()
-        shutil.rmtree(self.folder)
+        return [line[:300] for line in self.tail(1 << 20).splitlines() if "panicked" in line]
 
 
 class Outcome:

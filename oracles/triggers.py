@@ -224,8 +224,7 @@ def main():
     with tempfile.TemporaryDirectory() as folder:
         server = Server(arguments.ndb, f"{folder}/data", arguments.cores)
         try:
-            host, port = server.pg.rsplit(":", 1)
-            targets = (f"host={host} port={port} user=nodedb dbname=nodedb", arguments.ref)
+            targets = (server.url(), arguments.ref)
             failed = 0
             for seed in range(arguments.seed, arguments.seed + arguments.programs):
                 # A backend of PostgreSQL gets slower with each function that it has compiled.

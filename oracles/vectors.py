@@ -28,7 +28,6 @@ import numpy as np
 import psycopg
 import pyarrow.parquet as pq
 
-from channels import address
 from outside_data import atlas_file
 from server import Server
 
@@ -123,8 +122,7 @@ class Run:
         self.db = self.connect()
 
     def connect(self):
-        host, port = address(self.server.pg)
-        db = psycopg.connect(host=host, port=port, dbname="nodedb", user="postgres", autocommit=True, sslmode="disable")
+        db = psycopg.connect(self.server.url(role="postgres"), autocommit=True, sslmode="disable")
         send_vectors_as_binary(db)
         return db
 

@@ -32,8 +32,7 @@ RETRIED = (psycopg.errors.DeadlockDetected, psycopg.errors.SerializationFailure,
 
 
 def connect(server):
-    host, port = server.pg.rsplit(":", 1)
-    return psycopg.connect(host=host, port=port, user="nodedb", dbname="nodedb", autocommit=True)
+    return psycopg.connect(server.url(), autocommit=True)
 
 
 def value(rng, column):

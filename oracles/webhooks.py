@@ -8,12 +8,10 @@ import argparse
 import base64
 import os
 import random
-import shutil
 import socket
 import ssl
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from collections import defaultdict
@@ -120,7 +118,7 @@ def failing_receiver(node, options):
     rng, failures = random.Random(options.seed), random.Random(options.seed)
     wrong = [(500, {}, False), (429, {}, False), (None, {}, False), (None, {}, True)]
     receiver = Receiver(lambda path: failures.choice(wrong) if failures.random() < 1 / 3 else (204, {}, True))
-    run(node.server, "CREATE TABLE items (id int PRIMARY KEY, version int)", "CREATE CHANGE STREAM changes ON items",
+    run(node, "CREATE TABLE items (id int PRIMARY KEY, version int)", "CREATE CHANGE STREAM changes ON items",
         "CREATE TOPIC news WITH (partitions = 3)",
         f"CREATE WEBHOOK of_stream ON STREAM changes {receiver.clauses('/stream')} WITH (batch_size = 7)",
         f"CREATE WEBHOOK of_topic ON TOPIC news {receiver.clauses('/topic?a=b')} WITH (batch_size = 7)")
@@ -131,14 +129,14 @@ def failing_receiver(node, options):
             ranges = [(first := rng.randrange(20), first + rng.randrange(9)) for _ in range(options.events // options.restarts // 10)]
             if is_down:
                 receiver.stop()
-            run(node.server, *(write.format(*keys) for keys in ranges))
+            run(node, *(write.format(*keys) for keys in ranges))
         receiver.start()
         time.sleep(rng.random() * 0.2)
         node.restart(rng.choice([1, 2, 4]))
-    truth = {key: list(range(1, last + 1)) for key, last in run(node.server, "WAIT FOR CONSUMERS", "TABLE items")}
+    truth = {key: list(range(1, last + 1)) for key, last in run(node, "WAIT FOR CONSUMERS", "TABLE items")}
     of_stream, of_topic = receiver.events["/stream"], receiver.events["/topic?a=b"]
     print(f"{sum(map(len, truth.values()))} events each; {len(of_stream)} and {len(of_topic)} arrived, in {len(receiver.requests)} requests")
-    run(node.server, "DROP WEBHOOK of_stream, of_topic")
+    run(node, "DROP WEBHOOK of_stream, of_topic")
     return (receiver.problems
             + expect("stream", first_seen((event["key"]["id"], event["after"]["version"]) for event in of_stream), truth)
             + expect("topic", first_seen((int(event["key"]), event["value"]) for event in of_topic), truth))
@@ -152,9 +150,9 @@ def retries_and_dead_letters(node, _):
         return (time.sleep(2) or (200, {}, False)) if answer == "slow" else answer
 
     receiver = Receiver(decide)
-    letters = run(node.server, f"CREATE WEBHOOK w ON TOPIC news {receiver.clauses('/')} WITH (max_attempts = 3, timeout_ms = 1000)",
+    letters = run(node, f"CREATE WEBHOOK w ON TOPIC news {receiver.clauses('/')} WITH (max_attempts = 3, timeout_ms = 1000)",
                   "PUBLISH TO news VALUE '1'", "WAIT FOR CONSUMER w", "SHOW DEAD LETTERS FOR w")
-    run(node.server, "ALTER CONSUMER w RETRY DEAD LETTERS", "DROP WEBHOOK w")
+    run(node, "ALTER CONSUMER w RETRY DEAD LETTERS", "DROP WEBHOOK w")
     times, paths, ids = zip(*receiver.requests)
     return (expect("the pause after Retry-After is long enough", times[1] - times[0] >= 1, True)
             + expect("paths", paths, ("/",) * 4) + expect("message ids", len(set(ids)), 1)
@@ -165,40 +163,39 @@ def retries_and_dead_letters(node, _):
 def https(node, _):
     receivers = [Receiver(tls=context) for context in node.certificates]
     for name, receiver in zip(("trusted", "stranger"), receivers):
-        run(node.server, f"CREATE WEBHOOK {name} ON TOPIC news {receiver.clauses('/')} WITH (max_attempts = 1)")
-    run(node.server, "PUBLISH TO news VALUE '2'", "WAIT FOR CONSUMERS", "DROP WEBHOOK stranger")
+        run(node, f"CREATE WEBHOOK {name} ON TOPIC news {receiver.clauses('/')} WITH (max_attempts = 1)")
+    run(node, "PUBLISH TO news VALUE '2'", "WAIT FOR CONSUMERS", "DROP WEBHOOK stranger")
     return expect("events over HTTPS", [len(receiver.events["/"]) for receiver in receivers], [1, 0])
 
 
 def dump_and_log(node, options):
-    file, url = f"{node.folder}/dump.sql", "postgres://nodedb@{}/nodedb".format
+    file = f"{node.folder}/dump.sql"
     copy = Server(options.ndb, f"{node.folder}/copy", 1, ALLOW)
     try:
-        subprocess.run([options.ndb, "dump", file, "--url", url(node.server.pg)], check=True, capture_output=True)
-        subprocess.run([options.ndb, "load", file, "--url", url(copy.pg)], check=True, capture_output=True)
-        problems = expect("after a dump", *(run(server, "SHOW WEBHOOKS WITH SECRETS") for server in (copy, node.server)))
+        subprocess.run([options.ndb, "dump", file, "--url", node.url()], check=True, capture_output=True)
+        subprocess.run([options.ndb, "load", file, "--url", copy.url()], check=True, capture_output=True)
+        problems = expect("after a dump", *(run(server, "SHOW WEBHOOKS WITH SECRETS") for server in (copy, node)))
     finally:
         copy.kill()
     for wrong in ("URL 'x' SECRET '{}'", "URL 'http://a' '{}'", "URL 'http://a' SECRET '{}' '{}'", "URL 'http://a' SECRET '{}"):
         try:
-            run(node.server, "CREATE WEBHOOK w ON TOPIC news " + wrong.replace("{}", SECRET))
+            run(node, "CREATE WEBHOOK w ON TOPIC news " + wrong.replace("{}", SECRET))
         except Exception:
             continue
         problems.append(f"accepted: {wrong}")
-    shown = str(run(node.server, "TABLE ndb_audit") + run(node.server, "SHOW WEBHOOKS"))
-    node.server.stop()
-    return problems + expect("the secret is shown", SECRET[6:20] in shown + node.server.tail(1 << 24), False)
+    shown = str(run(node, "TABLE ndb_audit") + run(node, "SHOW WEBHOOKS"))
+    node.stop()
+    return problems + expect("the secret is shown", SECRET[6:20] in shown + node.tail(1 << 24), False)
 
 
-class Node:
+class TrustingServer(Server):
     """A server that trusts the first of two certificates."""
 
     def __init__(self, ndb):
-        self.ndb, self.folder = ndb, tempfile.mkdtemp(prefix="webhooks-")
+        super().__init__(ndb, options=["--shards", "4", *ALLOW], is_started=False)
         self.certificates = [self.certificate(name) for name in ("trusted", "stranger")]
         os.environ["SSL_CERT_FILE"] = f"{self.folder}/trusted.pem"
-        self.server = None
-        self.restart(2)
+        self.start(2)
 
     def certificate(self, name):
         pem, key = f"{self.folder}/{name}.pem", f"{self.folder}/{name}.key"
@@ -209,11 +206,6 @@ class Node:
         context.load_cert_chain(pem, key)
         return context
 
-    def restart(self, cores):
-        if self.server:
-            self.server.kill()
-        self.server = Server(self.ndb, f"{self.folder}/data", cores, ["--shards", "4", *ALLOW])
-
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -222,16 +214,16 @@ def main():
     parser.add_argument("--events", type=int, default=5000, help="about so many for each webhook")
     parser.add_argument("--restarts", type=int, default=20, help="of the receiver, and of the server")
     options = parser.parse_args()
-    node = Node(options.ndb)
+    node = TrustingServer(options.ndb)
     try:
         results = [check(node, options) for check in (failing_receiver, retries_and_dead_letters, https, dump_and_log)]
     finally:
-        node.server.kill()
+        node.kill()
     print(*sum(results, []), f"seed {options.seed}", sep="\n")
     print(f"webhooks: {results.count([])} passed {len(results) - results.count([])} failed")
     if any(results):
         sys.exit(f"the data is in {node.folder}")
-    shutil.rmtree(node.folder)
+    node.close()
 
 
 if __name__ == "__main__":

@@ -332,7 +332,6 @@ except nodedb.InternalError as error:
         with self.assertRaises(nodedb.OperationalError), nodedb.connect(url) as db:
             db.execute("SELECT 1")
             server.kill()
-            server.wait()
 
 
 def sockets(pid: int) -> set[str]:

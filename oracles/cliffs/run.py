@@ -48,7 +48,7 @@ try:
         if answer != expected: bad += 1; print(f"{'WRONG':>19}  {sql}", flush=True)
         elif ours > max(10 * theirs, 3): bad += 1; print(f"{ours:7.1f} ms {theirs:5.2f} ms  {sql}", flush=True)
 finally:
-    for process, _ in servers: process.send_signal(2); process.wait()
+    for server, _ in servers: server.stop()
     if not args.keep: shutil.rmtree(folder, ignore_errors=True)
 print(f"{bad} of {len(statements)} statements are cliffs, refused or wrong")
 sys.exit(bad > 0)

@@ -189,7 +189,7 @@ class Faults:
         for sql in ["UPDATE spread SET n = n + 1", "SELECT setval('turns', 1 + (random() * 1e9)::int)"]:
             self.clients.spawn("stalled core", lambda sql=sql: self.clients.attempt("stalled core", lambda: repeat(sql)))
         self.sleep(0.5, 1)
-        with stopped_thread(self.leader.process.pid, "ndb-core-1"):
+        with stopped_thread(self.leader.pid, "ndb-core-1"):
             self.sleep(0.3, 0.6)
             is_killed.set()
             self.leader.signal(signal.SIGKILL)
@@ -374,8 +374,8 @@ class Faults:
         node = self.in_turn(self.follower, self.leader, self.leader)
         self.cluster.settle()
         self.kill(node)
-        segments = sorted(glob.glob(f"{node.data}/raft/log-*"))
-        others = sorted(path for path in glob.glob(f"{node.data}/raft/*") if path not in segments and os.path.isfile(path))
+        segments = sorted(glob.glob(f"{node.data_dir}/raft/log-*"))
+        others = sorted(path for path in glob.glob(f"{node.data_dir}/raft/*") if path not in segments and os.path.isfile(path))
         path = self.in_turn(segments[-1], self.rng.choice(segments), segments[-1], self.rng.choice(others))
         self.spoil(path, self.rng.randrange, is_cut=self.in_turn(False, False, True, False, True))
         if self.refuses_to_start(node):
@@ -391,7 +391,7 @@ class Faults:
         self.progress()
         self.kill(*self.cluster.others(*behind))
         # Damage to the last record looks like a torn write.
-        self.spoil(max(glob.glob(f"{self.follower.data}/raft/log-*")), lambda used: max(0, used - self.rng.randint(1, 200)))
+        self.spoil(max(glob.glob(f"{self.follower.data_dir}/raft/log-*")), lambda used: max(0, used - self.rng.randint(1, 200)))
         for node in behind:
             node.start()
         is_refused = self.refuses_to_start(self.follower, 4)

@@ -14,7 +14,6 @@ import time
 
 import psycopg
 
-from server import cpu_seconds
 
 from .clients import FOLLOWER_READS
 from .workloads import compare, outcome
@@ -38,11 +37,6 @@ def verdict(cluster, is_kept, text):
         yield
     else:
         cluster.problem(f"beyond the limit: {text}")
-
-
-def status(node, field):
-    with open(f"/proc/{node.process.pid}/status") as file:
-        return int(re.search(rf"^{field}:\s*(\d+)", file.read(), re.M)[1])
 
 
 def terms(cluster):
@@ -239,7 +233,7 @@ def join(cluster, options):
     joiner.wipe(members[0])
     joiner.start()
     cluster.settle(60 + options.megabytes)
-    seconds, peak = time.monotonic() - began, status(joiner, "VmHWM") >> 10
+    seconds, peak = time.monotonic() - began, joiner.status("VmHWM") >> 10
     text = f"join with {options.megabytes} MB: {seconds:.1f} s, peak RSS {peak} of {options.memory} MB, {len(writers.errors)} errors"
     yield from verdict(cluster, peak <= options.memory and not writers.errors, text)
     yield from writers.finish()
@@ -250,9 +244,9 @@ def idle(cluster, options):
     """an idle node uses under 1 % of a processor"""
     cluster.start()
     time.sleep(3)
-    before, seconds = [cpu_seconds(node.process.pid) for node in cluster.nodes], options.seconds or 30
+    before, seconds = [node.cpu_seconds() for node in cluster.nodes], options.seconds or 30
     time.sleep(seconds)
-    shares = [(cpu_seconds(node.process.pid) - used) / seconds for node, used in zip(cluster.nodes, before)]
+    shares = [(node.cpu_seconds() - used) / seconds for node, used in zip(cluster.nodes, before)]
     yield from verdict(cluster, max(shares) < IDLE_SHARE_MAX, f"idle: {', '.join(f'{share:.2%}' for share in shares)} of a processor")
 
 
@@ -266,8 +260,8 @@ def growth(cluster, options):
             writers.next_write()
             cluster.settle()
         time.sleep(2)
-        files = lambda node: len(os.listdir(f"/proc/{node.process.pid}/fd"))
-        return [{"MB": status(n, "VmRSS") >> 10, "threads": status(n, "Threads"), "files": files(n)} for n in cluster.nodes]
+        files = lambda node: len(os.listdir(f"/proc/{node.pid}/fd"))
+        return [{"MB": n.status("VmRSS") >> 10, "threads": n.status("Threads"), "files": files(n)} for n in cluster.nodes]
 
     cluster.start()
     writers = Writers(cluster, cluster.nodes, 0.3)

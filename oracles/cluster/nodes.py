@@ -1,15 +1,15 @@
 """The processes of a cluster. Only the main thread starts and stops them."""
 
 import contextlib
-import http.client
 import os
 import re
 import shutil
-import signal
 import subprocess
 import time
 
 import psycopg
+
+from server import Server, ready_lines, split_address
 
 from .machines import PEER_PORT, Machines, write
 
@@ -23,16 +23,17 @@ class Stuck(Exception):
     """The cluster did not do in time what it must, and the run cannot go on."""
 
 
-class Node:
+class Member(Server):
     """One machine's server. Its name stays; its `number` in the cluster changes when it is wiped."""
 
     def __init__(self, cluster, slot, settings):
+        super().__init__(cluster.ndb, f"{cluster.machines.disk(slot)}/data", is_started=False)
         self.cluster, self.machines, self.slot, self.settings = cluster, cluster.machines, slot, settings
         self.name = "abcdefg"[slot]
-        self.data, self.log = f"{self.machines.disk(slot)}/data", f"{cluster.folder}/{self.name}.log"
+        self.log = f"{cluster.folder}/{self.name}.log"
         self.host = self.machines.assign(slot, 2)
         self.is_remote = "network" in self.machines.features
-        self.process, self.number, self.ready, self.join = None, None, {}, []
+        self.number, self.join = None, []
         self.has_fake_clock, self.log_checked = False, 0
         write(self.log, "")
 
@@ -43,61 +44,48 @@ class Node:
         """Does not wait until it is ready."""
         command = [*self.machines.enter(self.slot), "setpriv", "--pdeathsig", "KILL"]
         command += self.machines.fake_clock(self.slot) if has_fake_clock else []
-        command += [self.cluster.ndb, "serve", "--data-dir", self.data, "--listen", self.host, *self.join, *self.settings()]
-        command += [word for port in ("pg", "http", "native", "resp") for word in (f"--{port}-port", "0")]
-        command += ["--cluster-port", str(PEER_PORT if self.is_remote else 0)]
-        command += ["--superuser-password-file", f"{self.cluster.folder}/password"] if self.is_remote else []
-        self.ready, self.has_fake_clock, self.log_start = {}, has_fake_clock, os.path.getsize(self.log)
-        with open(self.log, "ab") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, "RUST_BACKTRACE": "1"})
-
-    def output(self, since=None):
-        """What it has written since its start, or since a position."""
-        with open(self.log, "rb") as log:
-            log.seek(self.log_start if since is None else since)
-            return log.read().decode(errors="replace")
+        self.options = ["--listen", self.host, *self.join, *self.settings(), "--resp-port", "0"]
+        self.options += ["--cluster-port", str(PEER_PORT if self.is_remote else 0)]
+        self.options += ["--superuser-password-file", f"{self.cluster.folder}/password"] if self.is_remote else []
+        self.fields, self.has_fake_clock = {}, has_fake_clock
+        self.launch([*command, *self.serve_command()], {"RUST_BACKTRACE": "1"})
 
     def address(self, protocol):
         """Fails with ConnectionError unless it has printed that it is ready."""
-        ready = self.ready
-        if not ready:
-            line = self.process and re.search(r"^ready (.*)\n", self.output(), re.M)
-            if not line:
+        # Clients call this in their threads, while the main thread may kill the node and clear its fields.
+        fields = self.fields
+        if not fields:
+            lines = self.process and ready_lines(self.output())
+            if not lines:
                 raise ConnectionError(f"{self} is not ready")
-            ready = dict(word.split("=") for word in line[1].split())
-            self.ready, self.number = ready, int(ready["node"])
-        host, port = ready[protocol].rsplit(":", 1)
-        return host, int(port)
+            fields = lines[0]
+            self.fields, self.number = fields, int(fields["node"])
+        return split_address(fields[protocol])
 
     def signal(self, number):
         self.process.send_signal(number)
 
-    def has_exited(self):
-        return self.process is not None and self.process.poll() is not None
-
     def kill(self):
         if self.process:
-            self.process.kill()
-            self.process.wait()
+            super().kill()
             # libfaketime removes these only at a normal exit.
             for name in ("faketime_shm_", "sem.faketime_sem_") if self.has_fake_clock else ():
                 with contextlib.suppress(FileNotFoundError):
-                    os.remove(f"/dev/shm/{name}{self.process.pid}")
-        self.process, self.ready = None, {}
+                    os.remove(f"/dev/shm/{name}{self.pid}")
+        self.process, self.fields = None, {}
 
     def stop(self):
-        self.signal(signal.SIGTERM)
         try:
-            if status := self.process.wait(PATIENCE_S):
+            if status := super().stop(PATIENCE_S):
                 self.cluster.problem(f"{self} ended with status {status} after SIGTERM:\n{self.output()[-600:]}")
-        except subprocess.TimeoutExpired:
-            self.cluster.problem(f"{self} did not stop within {PATIENCE_S} s of SIGTERM")
+        except SystemExit as reason:
+            self.cluster.problem(str(reason))
         self.kill()
 
     def wipe(self, peer):
         """Empties its directory. The next start joins through `peer`."""
-        shutil.rmtree(self.data, ignore_errors=True)
-        self.join = ["--join", "%s:%d" % peer.address("peer"), "--join-token", self.cluster.token]
+        shutil.rmtree(self.data_dir, ignore_errors=True)
+        self.join = ["--join", "{}:{}".format(*peer.address("peer")), "--join-token", self.cluster.token]
 
     def connect(self, options="", timeout_s=10):
         host, port = self.address("pg")
@@ -106,18 +94,9 @@ class Node:
             sslmode="require" if self.is_remote else "disable", gssencmode="disable", connect_timeout=timeout_s,
         )  # fmt: skip
 
-    def get(self, path):
-        """The body of an HTTP response, or "" without one."""
-        try:
-            with contextlib.closing(http.client.HTTPConnection(*self.address("http"), timeout=2)) as connection:
-                connection.request("GET", path)
-                return connection.getresponse().read().decode().strip()
-        except (OSError, http.client.HTTPException):
-            return ""
-
     def admin(self, *words):
         """Runs `ndb cluster ...` on its machine."""
-        command = [*self.machines.enter(self.slot), self.cluster.ndb, "cluster", *map(str, words), "--data-dir", self.data]
+        command = [*self.machines.enter(self.slot), self.cluster.ndb, "cluster", *map(str, words), "--data-dir", self.data_dir]
         return subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE_S)
 
 
@@ -131,7 +110,7 @@ class Cluster:
         shutil.copy(ndb, self.ndb)
         write(f"{folder}/password", PASSWORD)
         self.machines = Machines(folder, count, is_plain)
-        self.nodes = [Node(self, slot, settings) for slot in range(count)]
+        self.nodes = [Member(self, slot, settings) for slot in range(count)]
 
     def start(self, count=None):
         first, *others = self.nodes[:count]
@@ -150,7 +129,7 @@ class Cluster:
             node.kill()
         for node in self.nodes:
             if self.problems and "mounts" in self.machines.features:
-                subprocess.run(["cp", "-a", "--sparse=always", node.data, f"{self.folder}/{node}"], capture_output=True)
+                subprocess.run(["cp", "-a", "--sparse=always", node.data_dir, f"{self.folder}/{node}"], capture_output=True)
         self.machines.close()
         os.remove(self.ndb)
 

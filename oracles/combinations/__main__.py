@@ -15,7 +15,7 @@ from psycopg.conninfo import make_conninfo
 import combinations
 
 from .connection import GUEST, OWNER, Connection, Difference, quote
-from .node import ClusterNode, Node
+from .node import ConnectedCluster, ConnectedServer
 from .rounds import Round, cores_of
 from .schema import MODEL, RELATIONS
 
@@ -79,7 +79,7 @@ def main():
         node = None
         for number in range(arguments.first, arguments.first + arguments.rounds):
             if not node:
-                kind = ClusterNode if arguments.cluster else Node
+                kind = ConnectedCluster if arguments.cluster else ConnectedServer
                 node = servers.enter_context(kind(arguments.ndb, f"{folder}/node-{number}", cores_of(number)))
                 node.plant_secrets()
             round_ = Round(node, reference, arguments.seed, number)

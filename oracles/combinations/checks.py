@@ -13,7 +13,7 @@ from . import attacks, consumers, embeddings, escalations, firings, graphs, quer
 from .connection import GUEST, OWNER, SUPERUSER, Difference
 from .draw import Statement
 from .live import Subscriber
-from .node import ROLES, Node
+from .node import ROLES, ConnectedServer
 from .statements import attempt
 
 RELATIONS = ("FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace {} "
@@ -147,11 +147,11 @@ class Fingerprint:
 def same_after_dump(round_):
     node, file = round_.node, f"{round_.node.directory}.sql"
     fingerprint = round_.fingerprint()
-    if error := node.command("dump", file, "--url", node.url):
+    if error := node.command("dump", file, "--url", node.url()):
         raise Difference(f"ndb dump fails: {error}")
-    with Node(node.ndb, f"{node.directory}-loaded", round_.draw.randint(1, 3)) as copy:
+    with ConnectedServer(node.ndb, f"{node.directory}-loaded", round_.draw.randint(1, 3)) as copy:
         copy.connection.must(ROLES)
-        if error := node.command("load", file, "--url", copy.url):
+        if error := node.command("load", file, "--url", copy.url()):
             with open(file) as dump:
                 raise Difference(f"ndb load fails: {error}\n{dump.read()}")
         fingerprint.check("after dump and load", copy)
@@ -159,7 +159,7 @@ def same_after_dump(round_):
 
 
 def pg_dump(node):
-    done = subprocess.run(["pg_dump", node.url], capture_output=True, text=True, timeout=300)
+    done = subprocess.run(["pg_dump", node.url()], capture_output=True, text=True, timeout=300)
     if done.returncode:
         raise Difference(f"pg_dump fails: {done.stderr}")
     return done.stdout
@@ -188,9 +188,9 @@ def same_after_pg_dump(round_):
     for (graph,) in node.connection.must("SELECT format('%I.%I', schema_name, name) FROM ndb_property_graphs"):
         node.connection.must(f"DROP PROPERTY GRAPH {graph} CASCADE")
     dump = pg_dump(node)
-    with Node(node.ndb, f"{node.directory}-piped", round_.draw.randint(1, 3)) as copy:
+    with ConnectedServer(node.ndb, f"{node.directory}-piped", round_.draw.randint(1, 3)) as copy:
         copy.connection.must(ROLES)
-        done = subprocess.run(["psql", "-qXv", "ON_ERROR_STOP=1", copy.url], input=dump, capture_output=True, text=True, timeout=300)
+        done = subprocess.run(["psql", "-qXv", "ON_ERROR_STOP=1", copy.url()], input=dump, capture_output=True, text=True, timeout=300)
         if done.returncode:
             raise Difference(f"psql cannot restore what pg_dump wrote: {done.stderr}\n{dump}")
         if changed := list(difflib.unified_diff(comparable(dump), comparable(pg_dump(copy)), lineterm="")):
@@ -209,7 +209,7 @@ def same_after_restore(round_):
     if error := node.command("restore", round_.backup, "--data-dir", restored):
         raise Difference(f"ndb restore fails: {error}")
     shutil.rmtree(round_.backup)
-    with Node(node.ndb, restored, round_.draw.randint(1, 3)) as copy:
+    with ConnectedServer(node.ndb, restored, round_.draw.randint(1, 3)) as copy:
         copy.connection.must("RESUME JOBS")
         fingerprint.check("after backup and restore", copy)
 
@@ -220,8 +220,7 @@ def same_after_kill(round_):
     node.connection.must("BEGIN")
     for write in samples(round_, [writes.insert]):
         node.connection.run(write.sql)
-    node.kill()
-    node.start(round_.next_cores)
+    node.restart(round_.next_cores)
     fingerprint.check("after kill -9", node)
     round_.follow_streams()
 

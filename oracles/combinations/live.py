@@ -19,7 +19,7 @@ class Subscriber:
     """A WebSocket of one role, and its copies of the results."""
 
     def __init__(self, node, role):
-        self._http, self._role = node.server.http, role
+        self._http, self._role = node.http, role
         login = base64.b64encode(f"{role or 'nodedb'}:{PASSWORD}".encode()).decode()
         self._headers = {"Authorization": f"Basic {login}"}
         self._socket = connect(f"ws://{self._http}/v1/live", additional_headers=self._headers, proxy=None)

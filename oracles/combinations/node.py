@@ -4,9 +4,8 @@ import os
 import shutil
 import subprocess
 import time
-import urllib.request
 
-from server import Server
+from server import START_TIMEOUT_S, Server
 
 from . import versions
 from .attacks import VAULT
@@ -16,11 +15,10 @@ from .schema import SECRET
 
 PASSWORD = "combinations"
 SETTINGS = ["--memory", "1GB", "--outbound-allow", "127.0.0.1"]
-ELECTION_MAX_S = 60
 ROLES = f"CREATE ROLE {quote(OWNER)}; CREATE ROLE {quote(GUEST)} LOGIN"
 
 
-class Node:
+class ConnectedServer:
     """A server on a data directory, with a superuser's connection."""
 
     def __init__(self, ndb, directory, cores):
@@ -34,8 +32,11 @@ class Node:
 
     def connect(self, server):
         self.server = server
-        self.url = f"postgres://nodedb:{PASSWORD}@{self.server.pg}/nodedb"
-        self.connection = Connection(self.url)
+        self.http = server.http
+        self.connection = Connection(self.url())
+
+    def url(self, role="nodedb"):
+        return self.server.url(role=role, password=PASSWORD)
 
     def plant_secrets(self):
         self.connection.must(ROLES)
@@ -49,7 +50,7 @@ class Node:
     @property
     def guest(self):
         """A connection on which the guest has logged in."""
-        self._guest = self._guest or Connection(self.url.replace("nodedb:", GUEST.replace(" ", "%20") + ":"))
+        self._guest = self._guest or Connection(self.url(GUEST))
         return self._guest
 
     def command(self, *arguments):
@@ -60,6 +61,10 @@ class Node:
     def kill(self):
         self.server.kill()
         self.disconnect()
+
+    def restart(self, cores):
+        self.kill()
+        self.start(cores)
 
     def disconnect(self):
         for connection in filter(None, (self.connection, self._guest)):
@@ -78,7 +83,7 @@ class Node:
         self.remove()
 
 
-class ClusterNode(Node):
+class ConnectedCluster(ConnectedServer):
     """A follower of three nodes. A kill hits the leader, so the checks after it are answered by a former follower."""
 
     def __init__(self, ndb, directory, cores):
@@ -95,8 +100,8 @@ class ClusterNode(Node):
                 join = ["--join", peer.fields["peer"], "--join-token", self.token] if peer else []
                 settings = [*SETTINGS, "--cluster-port", "0", *join]
                 self.servers[slot] = Server(self.ndb, f"{self.directory}/{slot}", 1 + (cores + slot - 1) % 4, settings)
-        deadline = time.monotonic() + ELECTION_MAX_S
-        while sorted(roles := [role(server) for server in self.servers]) != ["follower", "follower", "leader"]:
+        deadline = time.monotonic() + START_TIMEOUT_S
+        while sorted(roles := [server.get("/readyz", 5).removeprefix("ready: ") for server in self.servers]) != ["follower", "follower", "leader"]:
             if time.monotonic() > deadline:
                 raise Difference(f"the cluster is not ready: {roles}")
             time.sleep(0.1)
@@ -117,12 +122,3 @@ class ClusterNode(Node):
             server.kill()
         self.disconnect()
         shutil.rmtree(self.directory)
-
-
-def role(server):
-    """As /readyz tells it."""
-    try:
-        with urllib.request.urlopen(f"http://{server.http}/readyz", timeout=5) as response:
-            return response.read().decode().split()[-1]
-    except OSError:
-        return "not ready"

@@ -1,35 +1,35 @@
 """What the scripts share: a server of their own, statements, and a list of what was wrong. NDB names the binary."""
-import os, re, shutil, subprocess, sys, tempfile, time
+import os, sys
 import psycopg
+
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
+from server import LocalCluster, NotReady, Server
 
 NDB = os.environ["NDB"]
 
 
-class Server:
+class OwnServer(Server):
+    """A server on a new data directory, with these flags."""
+
     def __init__(self, *flags):
-        self.flags, self.password = flags, None
+        super().__init__(NDB, options=flags)
 
-    def __enter__(self):
-        self.dir = tempfile.mkdtemp(prefix="ndb-fault-")
-        return self.start()
-
-    def start(self):
-        ports = ["--pg-port", "0", "--http-port", "0", "--native-port", "0"]
-        self.proc = subprocess.Popen([NDB, "serve", "--data-dir", self.dir + "/d", *ports, *self.flags],
-                                     stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-        ready = next(line for line in self.proc.stdout if line.startswith("ready"))
-        self.port = {name: int(port) for name, port in re.findall(r"(\w+)=\S+:(\d+)", ready)}
-        self.url = f"postgres://nodedb@127.0.0.1:{self.port['pg']}/nodedb"
-        return self
-
-    def __exit__(self, *_):
-        self.proc.kill()
-        self.proc.wait()
-        shutil.rmtree(self.dir, ignore_errors=True)
+    def starts_again(self):
+        """Kills the server, and returns whether it gets ready again."""
+        try:
+            self.restart()
+        except NotReady:
+            return False
+        return True
 
     def connect(self, user="nodedb"):
         """Every user of these scripts has the password pw."""
-        return psycopg.connect(self.url, user=user, password="pw", autocommit=True, prepare_threshold=None)
+        return psycopg.connect(self.url(), user=user, password="pw", autocommit=True, prepare_threshold=None)
+
+
+def local_cluster(*flags):
+    """Three nodes on new data directories, with these flags."""
+    return LocalCluster(NDB, 3, flags)
 
 
 def run(connection, *statements):

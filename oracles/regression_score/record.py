@@ -8,9 +8,13 @@ Without --full, COPY and commands of psql are left out. With --full the shared t
 (tenk1, onek, int4_tbl ...) and COPY data are loaded too, and a refusal inside a transaction is undone by a savepoint.
 Each file gets a new database (PostgreSQL) or a new server (NodeDB). Hangs are cut after --hang seconds.
 """
-import argparse, os, pickle, re, select, shutil, subprocess, tempfile, threading, time
+import argparse, os, pickle, re, select, shutil, sys, tempfile, threading, time
 import psycopg
 from psycopg import pq
+
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
+from server import NotReady, Server
+
 ap = argparse.ArgumentParser()
 for o in 'pg ndb ref root list out'.split(): ap.add_argument('--' + o)
 ap.add_argument('--full', action='store_true'); ap.add_argument('--hang', type=float, default=15); ap.add_argument('--only')
@@ -70,24 +74,25 @@ def play(c, s, data=None):
     return 'error', f(pq.DiagnosticField.SQLSTATE), f(pq.DiagnosticField.MESSAGE_PRIMARY)
 
 
-class Ndb:
-    def __init__(self, log): self.dir, self.log, self.p = tempfile.mkdtemp(prefix='d-', dir=a.out), log, None
-    def start(self):
-        self.stop()
-        p = self.p = subprocess.Popen([a.ndb, 'serve', '--data-dir', self.dir, '--pg-port', '0', '--http-port', '0', '--native-port', '0', '--memory', '2GB'],
-                                      stdout=subprocess.PIPE, stderr=open(self.log, 'a'), text=True)
-        def guard():
-            while p.poll() is None:
-                try:
-                    if int(open(f'/proc/{p.pid}/statm').read().split()[1]) * 4096 > 5e9: print('  KILLED at 5 GB', flush=True); p.kill()
-                except OSError: return
-                time.sleep(.2)
-        threading.Thread(target=guard, daemon=True).start()
-        for l in p.stdout:
-            if m := re.match(r'ready pg=\S+?:(\d+)', l): return f'host=127.0.0.1 port={m[1]} user=nodedb dbname=nodedb'
-        raise RuntimeError('the server does not start')
-    def stop(self):
-        if self.p: self.p.kill(); self.p.wait()
+class GuardedServer(Server):
+    """A server that is killed when it takes 5 GB of memory."""
+
+    def __init__(self, log):
+        super().__init__(a.ndb, tempfile.mkdtemp(prefix='d-', dir=a.out), options=['--memory', '2GB'], is_started=False)
+        self.log = log
+        self.start()
+
+    def launch(self, *arguments):
+        super().launch(*arguments)
+        threading.Thread(target=self.guard, args=(self.process,), daemon=True).start()
+
+    @staticmethod
+    def guard(p):
+        while p.poll() is None:
+            try:
+                if int(open(f'/proc/{p.pid}/statm').read().split()[1]) * 4096 > 5e9: print('  KILLED at 5 GB', flush=True); p.kill()
+            except OSError: return
+            time.sleep(.2)
 
 
 def connect(dsn, first):
@@ -110,7 +115,7 @@ for n in a.only.split(',') if a.only else open(a.list).read().split():
         db = 'r_' + os.path.basename(a.out)
         with psycopg.connect(a.pg, dbname='postgres', autocommit=True) as c: c.execute(f'drop database if exists {db} with (force)'); c.execute(f'create database {db}')
         dsn = a.pg + ' dbname=' + db
-    else: srv = Ndb(f'{a.out}/{n}.log'); dsn = srv.start()
+    else: srv = GuardedServer(f'{a.out}/{n}.log'); dsn = srv.url()
     c, rec = connect(dsn, 1), []
     for i, (s, data) in enumerate(pre + body):
         t, guarded = time.time(), False
@@ -121,12 +126,14 @@ for n in a.only.split(',') if a.only else open(a.list).read().split():
             R = play(c, s, data)
             if guarded: play(c, ('ROLLBACK TO record_guard; ' if R[0] == 'error' else '') + 'RELEASE record_guard')
         except (Hang, psycopg.Error) as e:
-            R = ('hang' if isinstance(e, Hang) else 'lost', str(e), None if a.pg else srv.p.poll())
+            R = ('hang' if isinstance(e, Hang) else 'lost', str(e), None if a.pg else srv.process.poll())
             print(' ', n, R, s[:200], flush=True); c.close()
-            try: c = connect(dsn if a.pg else srv.start(), 0)
-            except Exception as e: print('  NO RESTART', n, e, flush=True); rec.append((s, R, 0, 0)); break
+            try:
+                if not a.pg: srv.restart(); dsn = srv.url()
+                c = connect(dsn, 0)
+            except (NotReady, Exception) as e: print('  NO RESTART', n, e, flush=True); rec.append((s, R, 0, 0)); break
         rec.append((s, R, time.time() - t, int(c.pgconn.transaction_status)))
     c.close()
-    if not a.pg: srv.stop(); shutil.rmtree(srv.dir)
+    if not a.pg: srv.kill(); shutil.rmtree(srv.data_dir)
     pickle.dump(dict(rec=rec, setup=len(pre)), open(f'{a.out}/{n}.pkl', 'wb'))
     print(n, len(body), sum(r[1][0] in ('ok', 'rows') for r in rec[len(pre):]), f'{time.time() - t0:.1f}s', flush=True)
