@@ -8,7 +8,8 @@ use std::fmt;
 use nodedb_types::access::Policy;
 use nodedb_types::{Collection, RelationName};
 
-use super::object::Kind;
+use super::group::Source;
+use super::object::{Kind, Object};
 use super::{Snapshot, serial};
 
 /// A node of the dependency graph: a catalog object or a part of one. It is displayed as in PostgreSQL's messages.
@@ -40,6 +41,11 @@ pub enum Part {
 }
 
 impl Address {
+    pub fn of(object: &Object) -> Address {
+        let header = object.header();
+        Address::Object(header.kind, header.name.clone())
+    }
+
     pub fn part(table: &RelationName, part: Part, name: &str) -> Address {
         Address::Part(table.clone(), part, name.to_owned())
     }
@@ -132,7 +138,7 @@ pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
     let mut dependents = match required {
         Address::Schema(name) => contents(catalog, name),
         Address::Sequence(name) => [callers(catalog, name), readers(catalog, name)].concat(),
-        Address::Object(kind, name) => kind.dependents(catalog, name),
+        Address::Object(kind, name) => (kind.rules().dependents)(catalog, name),
         Address::Part(..) | Address::OfType(..) => Vec::new(),
         Address::Table(name) => {
             let Some(table) = catalog.collection(name) else {
@@ -190,14 +196,11 @@ fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Address> {
         .filter(|(of, _)| of.id != table.id)
         .map(|(of, key)| Address::part(&of.name, Part::Constraint, &key.name));
     let readers = readers(catalog, &table.name);
-    let groups = catalog
-        .all_groups()
-        .filter(|group| group.source.is_of(catalog, table.id));
-    let groups = groups.map(|group| Address::Object(Kind::Group, group.name.clone()));
-    let webhooks = catalog
-        .all_webhooks()
-        .filter(|webhook| webhook.source.is_of(catalog, table.id));
-    let webhooks = webhooks.map(|webhook| Address::Object(Kind::Webhook, webhook.name.clone()));
+    let reads_it = |source: Source| source.is_of(catalog, table.id);
+    let consumers = catalog
+        .all_objects()
+        .filter(|object| object.source().is_some_and(reads_it))
+        .map(Address::of);
     let partitions = catalog
         .partitions(table)
         .map(|own| Address::Table(own.name.clone()));
@@ -205,8 +208,7 @@ fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Address> {
         .chain(partitions)
         .chain(foreign_keys)
         .chain(readers)
-        .chain(groups)
-        .chain(webhooks)
+        .chain(consumers)
         .collect()
 }
 
@@ -214,9 +216,7 @@ fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Address> {
 /// policies of other tables.
 pub(super) fn readers(catalog: &Snapshot, relation: &RelationName) -> Vec<Address> {
     let objects = catalog.all_objects().filter(|o| o.requires(relation));
-    let mut all: Vec<Address> = objects
-        .map(|object| Address::Object(object.header().kind, object.header().name.clone()))
-        .collect();
+    let mut all: Vec<Address> = objects.map(Address::of).collect();
     let reads_it = |policy: &&Policy| {
         let mut conditions = [&policy.using, &policy.check].into_iter().flatten();
         conditions.any(|condition| condition.reads.iter().any(|(read, _)| read == relation))

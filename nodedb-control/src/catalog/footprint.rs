@@ -12,7 +12,6 @@ use nodedb_types::limits::{DEFINITION_BYTES_MIN, DEFINITION_COPIES};
 use nodedb_types::role::Right;
 use nodedb_types::{Collection, CollectionId, DatabaseId, Index, Result, RoleId, Value, budget};
 
-use super::object::Object;
 use super::pending::Change;
 use super::{Snapshot, namespace, sequence, stream, system};
 
@@ -30,20 +29,6 @@ pub struct Footprints {
     measured: Arc<Mutex<Measured>>,
     /// Bytes of definitions that may be added before all are counted again.
     credit: Arc<AtomicUsize>,
-}
-
-fn shared(object: &Object) -> Definition {
-    match object {
-        Object::Type(own) => own.clone(),
-        Object::Extension(own) => own.clone(),
-        Object::View(own) => own.clone(),
-        Object::Routine(_, own) => own.clone(),
-        Object::Schedule(own) => own.clone(),
-        Object::Group(own) => own.clone(),
-        Object::Webhook(own) => own.clone(),
-        Object::Graph(own) => own.clone(),
-        Object::Model(own) => own.clone(),
-    }
 }
 
 impl Footprints {
@@ -97,7 +82,7 @@ impl Footprints {
                 self.measure(new.clone(), || sequence::sequence_row(new, ANY))
             }
             Change::MakeNamespace(new) => self.measure(new.clone(), || namespace::row(new, ANY)),
-            Change::PutObject(new) => self.measure(shared(new), || new.row(ANY)),
+            Change::PutObject(new) => self.measure(new.shared(), || new.row(ANY)),
             Change::ChangeStream(new) | Change::PutFeed { feed: new, .. } => {
                 let options = || Ok(stream::options_row(new)?.unwrap_or_default());
                 self.measure(new.clone(), options)

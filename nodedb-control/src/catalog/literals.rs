@@ -166,7 +166,7 @@ impl Snapshot {
             let table = self.collection_by_id(index.collection)?;
             return Some(Address::part(&table.name, Part::Index, &name));
         }
-        let mut kinds = [Kind::View, Kind::Graph, Kind::Type].into_iter();
+        let mut kinds = Kind::all().filter(|kind| kind.is_relation());
         if let Some(kind) = kinds.find(|kind| self.object(*kind, &name).is_some()) {
             return Some(Address::Object(kind, name));
         }

@@ -6,9 +6,7 @@
 use std::sync::Arc;
 
 use nodedb_bridge::cron::{Run, Schedule};
-use nodedb_sql::name;
 use nodedb_types::{CollectionId, DataType, RelationName, Result, Value};
-use sqlparser::ast::ObjectName;
 
 use super::Snapshot;
 use super::object::{Kind, Object};
@@ -37,15 +35,6 @@ impl Snapshot {
             Object::Schedule(schedule) => Some(schedule),
             _ => None,
         }
-    }
-
-    /// Resolves a schedule's name as written in a statement, whether or not the schedule exists.
-    pub fn schedule_name(&self, written: &ObjectName) -> Result<RelationName> {
-        let (schema, name) = name::relation(written)?;
-        self.check_uses(schema.as_deref())?;
-        Ok(self.path().find(schema.as_deref(), &name, |name| {
-            self.schedule(name).is_some()
-        }))
     }
 }
 

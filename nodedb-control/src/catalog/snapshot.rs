@@ -545,27 +545,24 @@ impl Snapshot {
 
     /// Returns a 42809 error if `name` belongs to a relation that is not of the `wanted` kind.
     pub fn of_other_kind(&self, name: &RelationName, wanted: &str) -> Option<Failure> {
-        let (kind, command) = if let Some(collection) = self.collection(name) {
+        let kind = if let Some(collection) = self.collection(name) {
             match collection.materialized {
-                Some(_) => ("a materialized view", "MATERIALIZED VIEW"),
-                None if collection.is_topic() => ("a topic", "TOPIC"),
-                None => ("a table", "TABLE"),
+                Some(_) => "materialized view",
+                None if collection.is_topic() => "topic",
+                None => "table",
             }
         } else if self.indexes.contains_key(name) {
-            ("an index", "INDEX")
+            "index"
         } else if self.sequences.contains_key(name) {
-            ("a sequence", "SEQUENCE")
-        } else if self.view(name).is_some() {
-            ("a view", "VIEW")
-        } else if self.graph(name).is_some() {
-            ("a property graph", "PROPERTY GRAPH")
+            "sequence"
         } else {
-            return None;
+            self.relation_object(name)?.header().kind.name()
         };
-        let article = if wanted.starts_with('i') { "an" } else { "a" };
-        let message = format!("\"{name}\" is not {article} {wanted}");
+        let article = |kind: &str| if kind.starts_with('i') { "an" } else { "a" };
+        let message = format!("\"{name}\" is not {} {wanted}", article(wanted));
+        let (command, article) = (kind.to_uppercase(), article(kind));
         let failure = Failure::new(SqlState::WrongObjectType, message);
-        Some(failure.with_hint(format!("Use DROP {command} to remove {kind}.")))
+        Some(failure.with_hint(format!("Use DROP {command} to remove {article} {kind}.")))
     }
 
     pub fn collection(&self, name: &RelationName) -> Option<&Arc<Collection>> {

@@ -47,7 +47,7 @@ fn undefined(code: SqlState, message: String) -> Failure {
 }
 
 /// Why there is no such relation.
-fn absent(catalog: &Snapshot, name: &RelationName, wanted: &str) -> Failure {
+pub(super) fn absent(catalog: &Snapshot, name: &RelationName, wanted: &str) -> Failure {
     match catalog.of_other_kind(name, wanted) {
         Some(other) => Failure::new(other.code(), other.message()),
         None => undefined(
@@ -288,11 +288,7 @@ async fn view(
 }
 
 /// Locks a view until the transaction ends.
-pub(super) async fn held_view(
-    ddl: &DdlContext,
-    name: &RelationName,
-    stop: &mut Stop,
-) -> Result<Arc<View>> {
+async fn held_view(ddl: &DdlContext, name: &RelationName, stop: &mut Stop) -> Result<Arc<View>> {
     let locked = view::lock(ddl, name, stop).await?;
     locked.ok_or_else(|| absent(&ddl.catalog(), name, "view"))
 }

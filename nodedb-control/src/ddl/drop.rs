@@ -11,10 +11,7 @@ use super::change::{self, DdlContext, Outcome, missing};
 use super::stop::Stop;
 use super::{cascade, namespace, object, sequence};
 use crate::catalog::dependency::Address;
-use crate::catalog::group::Group;
-use crate::catalog::model::Model;
-use crate::catalog::object::Kind;
-use crate::catalog::webhook::Webhook;
+use crate::catalog::object::{Kind, Namespace};
 
 /// What a name of the statement stands for.
 enum Target {
@@ -65,22 +62,6 @@ async fn target(
             .await;
             return dropped.map(Target::Finished);
         }
-        DropKind::Schedule => {
-            let name = ddl.catalog().schedule_name(name)?;
-            return owned(ddl, Kind::Schedule, name, if_exists, stop).await;
-        }
-        DropKind::Webhook => {
-            let name = Webhook::key(&name::relation(name)?.1);
-            return owned(ddl, Kind::Webhook, name, if_exists, stop).await;
-        }
-        DropKind::Model => {
-            let name = Model::key(&name::relation(name)?.1);
-            return owned(ddl, Kind::Model, name, if_exists, stop).await;
-        }
-        DropKind::ConsumerGroup => {
-            let name = Group::key(&name::relation(name)?.1);
-            return owned(ddl, Kind::Group, name, if_exists, stop).await;
-        }
         DropKind::Table | DropKind::Array | DropKind::MaterializedView | DropKind::Topic => {
             let name = relation()?;
             let what = match statement.kind {
@@ -107,9 +88,14 @@ async fn target(
                 exists.then_some(Address::Sequence(name)),
             )
         }
-        DropKind::View | DropKind::PropertyGraph => {
-            let is_view = statement.kind == DropKind::View;
-            let (name, kind) = (relation()?, if is_view { Kind::View } else { Kind::Graph });
+        DropKind::Object(kind) => {
+            let kind =
+                Kind::named(kind).ok_or_else(|| Failure::internal("DROP of an unknown kind"))?;
+            if kind.rules().namespace != Namespace::Relations {
+                let name = ddl.catalog().object_name(kind, name)?;
+                return owned(ddl, kind, name, if_exists, stop).await;
+            }
+            let name = relation()?;
             let found = object::lock(ddl, kind, &name, stop).await?;
             let address = found.map(|_| Address::Object(kind, name.clone()));
             (name, kind.name(), address)
@@ -126,7 +112,7 @@ async fn target(
     }
 }
 
-/// A schedule, a consumer group, a webhook or a model.
+/// Locks an object that is no relation, such as a schedule or a model.
 async fn owned(
     ddl: &DdlContext,
     kind: Kind,

@@ -18,33 +18,37 @@ use nodedb_types::{
 use sqlparser::ast::Ident;
 
 use super::change::{DdlContext, Outcome};
-use super::object::{model, routine, user_type, view};
+use super::object::routine;
 use super::stop::Stop;
 use super::{comment, namespace, owner, role, sequence};
+use crate::catalog::model::Model;
+use crate::catalog::object::{Kind, Ownership};
 
 /// A catalog object that has an owner and grants.
 #[derive(Clone, Debug)]
 pub(super) enum Object {
     Table(RelationName),
-    View(RelationName),
-    /// A user-defined type. It has an owner, but no privileges.
-    Type(RelationName),
+    /// An object of `sys.objects` whose kind has [`Ownership::Privileges`], other than a routine.
+    Stored(Kind, RelationName),
     Sequence(RelationName),
+    /// Messages need the signature of a routine, and whether it is a procedure.
     Routine(Arc<Routine>),
     Schema(String),
     Database(String),
-    Model(String),
 }
 
 impl Object {
     pub(super) fn kind(&self) -> ObjectKind {
         match self {
-            Object::Table(_) | Object::View(_) | Object::Type(_) => ObjectKind::Table,
+            Object::Table(_) => ObjectKind::Table,
+            Object::Stored(kind, _) => match kind.rules().ownership {
+                Ownership::Privileges(kind) => kind,
+                _ => unreachable!("a {} has no privileges", kind.name()),
+            },
             Object::Sequence(_) => ObjectKind::Sequence,
             Object::Routine(_) => ObjectKind::Routine,
             Object::Schema(_) => ObjectKind::Schema,
             Object::Database(_) => ObjectKind::Database,
-            Object::Model(_) => ObjectKind::Model,
         }
     }
 
@@ -52,13 +56,11 @@ impl Object {
     pub(super) fn shown(&self) -> (&'static str, &str) {
         match self {
             Object::Table(name) => ("table", name),
-            Object::View(name) => ("view", name),
-            Object::Type(name) => ("type", name),
+            Object::Stored(kind, name) => (kind.name(), name),
             Object::Sequence(name) => ("sequence", name),
             Object::Routine(routine) => (routine.kind.name(), &routine.name),
             Object::Schema(name) => ("schema", name),
             Object::Database(name) => ("database", name),
-            Object::Model(name) => ("model", name),
         }
     }
 }
@@ -99,10 +101,8 @@ impl DdlContext {
         let of = |index: &Arc<nodedb_types::Index>| catalog.collection_by_id(index.collection);
         let found = if let Some(table) = catalog.collection(name) {
             Some((&table.access, table.kind_name()))
-        } else if let Some(view) = catalog.view(name) {
-            Some((&view.access, "view"))
-        } else if let Some(graph) = catalog.graph(name) {
-            Some((&graph.view.access, "property graph"))
+        } else if let Some(object) = catalog.relation_object(name) {
+            Some((object.header().access, object.header().kind.name()))
         } else if let Some(sequence) = catalog.sequence(name) {
             Some((&sequence.definition.access, "sequence"))
         } else {
@@ -266,20 +266,11 @@ pub(super) async fn change<T>(
             ddl.replace(changed).await?;
             Ok(done)
         }
-        Object::View(name) => {
-            let held = comment::held_view(ddl, name, stop).await?;
-            let mut changed = nodedb_types::schema::View::clone(&held);
-            let done = change(&mut changed.access)?;
-            view::replace(ddl, changed).await?;
-            Ok(done)
-        }
-        Object::Type(name) => {
-            let held = user_type::lock(ddl, name, stop).await?;
-            let held =
-                held.ok_or_else(|| user_type::undefined(&nodedb_sql::name::written(name)))?;
-            let mut changed = Arc::unwrap_or_clone(held);
-            let done = change(&mut changed.access)?;
-            user_type::replace(ddl, changed).await?;
+        Object::Stored(kind, name) => {
+            let held = super::object::lock(ddl, *kind, name, stop).await?;
+            let mut changed = held.ok_or_else(|| super::object::undefined(ddl, *kind, name))?;
+            let done = change(changed.access_mut())?;
+            super::object::replace(ddl, changed).await?;
             Ok(done)
         }
         Object::Sequence(name) => {
@@ -295,12 +286,6 @@ pub(super) async fn change<T>(
             routine::replace(ddl, changed).await?;
             Ok(done)
         }
-        Object::Model(name) => {
-            let mut changed = model::lock(ddl, name, stop).await?;
-            let done = change(&mut changed.access)?;
-            model::replace(ddl, changed).await?;
-            Ok(done)
-        }
         Object::Schema(name) => {
             namespace::redefine(ddl, name, |schema| change(&mut schema.access), stop).await
         }
@@ -314,13 +299,11 @@ pub(super) async fn change<T>(
 pub(super) fn access_of(catalog: &crate::catalog::Snapshot, object: &Object) -> Option<Access> {
     Some(match object {
         Object::Table(name) => catalog.collection(name)?.access.clone(),
-        Object::View(name) => catalog.view(name)?.access.clone(),
-        Object::Type(name) => catalog.user_type(name)?.access.clone(),
+        Object::Stored(kind, name) => catalog.object(*kind, name)?.header().access.clone(),
         Object::Sequence(name) => catalog.sequence(name)?.definition.access.clone(),
         Object::Routine(routine) => catalog.routine(&routine.key())?.access.clone(),
         Object::Schema(name) => catalog.schema(name)?.access.clone(),
         Object::Database(name) => catalog.database_named(name).ok()?.access.clone(),
-        Object::Model(name) => catalog.model(name).ok()?.access.clone(),
     })
 }
 
@@ -328,7 +311,7 @@ pub(super) fn access_of(catalog: &crate::catalog::Snapshot, object: &Object) -> 
 pub(super) fn relation(ddl: &DdlContext, name: RelationName) -> Result<Object> {
     let catalog = ddl.catalog();
     if catalog.view(&name).is_some() {
-        Ok(Object::View(name))
+        Ok(Object::Stored(Kind::View, name))
     } else if catalog.sequence(&name).is_some() {
         Ok(Object::Sequence(name))
     } else {
@@ -372,7 +355,11 @@ fn all_in(ddl: &DdlContext, kind: ObjectKind, schemas: &[Ident]) -> Result<Vec<O
                 let names = catalog.all_collections().map(|c| &c.name);
                 found.extend(names.filter(is_in).cloned().map(Object::Table));
                 let names = catalog.all_views().map(|v| &v.name);
-                found.extend(names.filter(is_in).cloned().map(Object::View));
+                found.extend(
+                    names
+                        .filter(is_in)
+                        .map(|name| Object::Stored(Kind::View, name.clone())),
+                );
             }
         }
     }
@@ -408,7 +395,7 @@ async fn on_objects(
         Objects::AllIn(kind, schemas) => all_in(ddl, *kind, schemas)?,
         Objects::Models(names) => names
             .iter()
-            .map(|name| fold(name).map(Object::Model))
+            .map(|name| fold(name).map(|name| Object::Stored(Kind::Model, Model::key(&name))))
             .collect::<Result<_>>()?,
         Objects::Routines(signatures) => {
             let routines = signatures
@@ -456,7 +443,7 @@ fn column(ddl: &DdlContext, object: &Object, name: &Ident) -> Result<usize> {
     let (name, catalog) = (fold(name)?, ddl.catalog());
     let (found, of) = match object {
         Object::Table(of) => (catalog.require(of)?.column(&name), of),
-        Object::View(of) => {
+        Object::Stored(Kind::View, of) => {
             let view = catalog.view(of);
             let mut columns = view.iter().flat_map(|view| &view.columns);
             (columns.position(|(known, _)| *known == name), of)

@@ -15,7 +15,7 @@ use nodedb_types::{
 use super::change::DdlContext;
 use super::object;
 use super::stop::Stop;
-use crate::catalog::object::Kind;
+use crate::catalog::object::Object;
 use crate::node::Worker;
 use crate::transaction::locks::table;
 
@@ -125,16 +125,10 @@ impl DdlContext {
         loop {
             let (catalog, count) = (self.catalog(), locked.len());
             for name in reads()? {
-                if catalog
-                    .view(&name)
-                    .is_some_and(|view| locked.insert(view.id))
+                if let Some(found) = catalog.relation_object(&name).map(Object::header)
+                    && locked.insert(found.id)
                 {
-                    object::view::lock(self, &name, stop).await?;
-                } else if catalog
-                    .graph(&name)
-                    .is_some_and(|graph| locked.insert(graph.view.id))
-                {
-                    object::lock(self, Kind::Graph, &name, stop).await?;
+                    object::lock(self, found.kind, &name, stop).await?;
                 } else if catalog
                     .sequence(&name)
                     .is_some_and(|found| locked.insert(sequence(found.definition.id)))

@@ -15,8 +15,7 @@ use super::object::{self, routine};
 use super::stop::Stop;
 use super::{cascade, comment, role};
 use crate::catalog::dependency::Address;
-use crate::catalog::model::Model;
-use crate::catalog::object::Kind;
+use crate::catalog::object::{Kind, Ownership};
 
 /// Fails with 42501 where somebody gives an object to a role that could not have made it.
 fn may_own(ddl: &DdlContext, object: &Object, who: &Authority, to: RoleId) -> Result<()> {
@@ -25,7 +24,10 @@ fn may_own(ddl: &DdlContext, object: &Object, who: &Authority, to: RoleId) -> Re
     }
     let (catalog, create) = (ddl.catalog(), Privilege::Create);
     let name = match object {
-        Object::Schema(_) | Object::Model(_) => {
+        Object::Table(name) | Object::Sequence(name) => name,
+        Object::Stored(kind, name) if kind.has_schema() => name,
+        Object::Routine(routine) => &routine.name,
+        Object::Schema(_) | Object::Stored(..) => {
             let may = catalog.database().access.allows(ObjectKind::Database, who);
             return match may.has(create) {
                 true => Ok(()),
@@ -35,10 +37,6 @@ fn may_own(ddl: &DdlContext, object: &Object, who: &Authority, to: RoleId) -> Re
         Object::Database(_) => {
             return super::database::check_may_create(ddl, "change the owner of a");
         }
-        Object::Table(name) | Object::View(name) | Object::Type(name) | Object::Sequence(name) => {
-            name
-        }
-        Object::Routine(routine) => &routine.name,
     };
     let (schema, owner) = (catalog.schema(name.schema()), catalog.authority(to));
     let may = |schema: &Arc<nodedb_types::schema::Namespace>| {
@@ -126,15 +124,18 @@ fn all_objects(catalog: &crate::catalog::Snapshot) -> Vec<(Object, Access)> {
     let mut all: Vec<(Object, Access)> = Vec::new();
     let tables = catalog.all_collections();
     all.extend(tables.map(|c| (Object::Table(c.name.clone()), c.access.clone())));
-    let views = catalog.all_views();
-    all.extend(views.map(|v| (Object::View(v.name.clone()), v.access.clone())));
-    let routines = catalog.all_routines();
-    all.extend(routines.map(|r| (Object::Routine(r.clone()), r.access.clone())));
-    all.extend(
-        catalog
-            .all_types()
-            .map(|t| (Object::Type(t.name.clone()), t.access.clone())),
-    );
+    let of_kind = |kind: Kind| {
+        catalog.objects_of(kind).map(move |own| {
+            let object = match own.as_routine() {
+                Some(routine) => Object::Routine(routine.clone()),
+                None => Object::Stored(kind, own.header().name.clone()),
+            };
+            (object, own.header().access.clone())
+        })
+    };
+    // Messages list these kinds next to the tables, and the others last.
+    let first = [Kind::View, Kind::Routine, Kind::Type];
+    all.extend(first.into_iter().flat_map(of_kind));
     let sequences = catalog.all_sequences().map(|s| &s.definition);
     all.extend(sequences.map(|s| (Object::Sequence(s.name.clone()), s.access.clone())));
     let schemas = catalog.all_namespaces().into_iter().chain(catalog.public());
@@ -144,18 +145,16 @@ fn all_objects(catalog: &crate::catalog::Snapshot) -> Vec<(Object, Access)> {
             .all_databases()
             .map(|d| (Object::Database(d.name.to_string()), d.access.clone())),
     );
-    all.extend(
-        catalog
-            .all_models()
-            .map(|m| (Object::Model(m.name.to_string()), m.access.clone())),
-    );
+    let has_privileges = |kind: &Kind| matches!(kind.rules().ownership, Ownership::Privileges(_));
+    let others = Kind::all().filter(|kind| has_privileges(kind) && !first.contains(kind));
+    all.extend(others.flat_map(of_kind));
     let is_temporary = |object: &Object| match object {
-        Object::Table(name) | Object::View(name) | Object::Type(name) | Object::Sequence(name) => {
+        Object::Table(name) | Object::Stored(_, name) | Object::Sequence(name) => {
             name.is_temporary()
         }
         Object::Schema(name) => RelationName::new(name, "").is_temporary(),
         Object::Routine(routine) => routine.name.is_temporary(),
-        Object::Database(_) | Object::Model(_) => false,
+        Object::Database(_) => false,
     };
     all.retain(|(object, _)| !is_temporary(object));
     all
@@ -294,12 +293,10 @@ pub(super) async fn drop_owned(
         let owned = all.filter(|(_, access)| access.owner == role);
         let addresses = owned.filter_map(|(object, _)| match object {
             Object::Table(name) => Some(Address::Table(name)),
-            Object::View(name) => Some(Address::Object(Kind::View, name)),
-            Object::Type(name) => Some(Address::Object(Kind::Type, name)),
+            Object::Stored(kind, name) => Some(Address::Object(kind, name)),
             Object::Sequence(name) => Some(Address::Sequence(name)),
             Object::Schema(name) => Some(Address::Schema(name)),
             Object::Routine(routine) => Some(Address::Object(Kind::Routine, routine.key())),
-            Object::Model(name) => Some(Address::Object(Kind::Model, Model::key(&name))),
             Object::Database(_) => None,
         });
         addresses

@@ -20,7 +20,7 @@ use sqlparser::ast;
 
 use super::change::{self, DdlContext, Outcome};
 use super::index::computed;
-use super::object::{group, model, property_graph, schedule, user_type, view, webhook};
+use super::object::{user_type, view};
 use super::stop::Stop;
 use super::table::definition::free_key_name;
 use super::table::partition;
@@ -60,14 +60,10 @@ pub async fn run(ddl: &DdlContext, statement: SchemaStatement, stop: &mut Stop) 
         }
         SchemaStatement::Refresh(view) => Box::pin(materialized::refresh(ddl, &view, stop)).await,
         SchemaStatement::CreateTopic(new) => Box::pin(topic::create(ddl, &new, stop)).await,
-        SchemaStatement::Webhook(statement) => Box::pin(webhook::run(ddl, statement, stop)).await,
-        SchemaStatement::Model(statement) => Box::pin(model::run(ddl, statement, stop)).await,
+        SchemaStatement::Object(statement) => super::object::run(ddl, statement, stop).await,
         SchemaStatement::Subscription(statement) => {
             Box::pin(super::subscription::run(ddl, statement, stop)).await
         }
-        SchemaStatement::Group(statement) => Box::pin(group::run(ddl, statement, stop)).await,
-        SchemaStatement::Schedule(statement) => Box::pin(schedule::run(ddl, statement, stop)).await,
-        SchemaStatement::Graph(graph) => Box::pin(property_graph::run(ddl, graph, stop)).await,
         SchemaStatement::CreateSchema {
             name,
             owner,

@@ -21,6 +21,7 @@ pub mod index;
 pub mod maintenance;
 pub mod model;
 pub mod notification;
+pub mod object;
 pub mod parse;
 pub mod partition;
 pub mod policy;

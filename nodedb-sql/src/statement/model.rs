@@ -4,7 +4,7 @@ use sqlparser::ast::Ident;
 use sqlparser::parser::Parser;
 
 use super::Statement;
-use super::schema::SchemaStatement;
+use super::object::ObjectStatement;
 use super::table::{Options, options, put_options};
 use crate::grammar::{Grammar, ParseResult, invalid};
 use crate::print::{Print, Printer, when};
@@ -50,7 +50,7 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         if_not_exists,
         options,
     };
-    Ok(SchemaStatement::Model(ModelStatement { name, action }).into())
+    Ok(ObjectStatement::Model(ModelStatement { name, action }).into())
 }
 
 pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
@@ -64,7 +64,7 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
         parser.need("set")?;
         Action::Set(hidden_options(parser)?)
     };
-    Ok(SchemaStatement::Model(ModelStatement { name, action }).into())
+    Ok(ObjectStatement::Model(ModelStatement { name, action }).into())
 }
 
 /// What follows the word `EMBED`.

@@ -17,6 +17,7 @@ use crate::dialect::NodeDialect;
 use crate::grammar::{Grammar, ParseError, ParseResult, is};
 use crate::rewrite::rewrite;
 pub use crate::statement::Statement;
+use crate::statement::object::ObjectStatement;
 use crate::statement::schema::SchemaStatement;
 use crate::statement::{self, Class, Syntax};
 use crate::tokens::{LineStarts, tokenize};
@@ -135,12 +136,15 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
                 Statement::Schema(change)
                     if matches!(
                         **change,
-                        SchemaStatement::Role(_) | SchemaStatement::Webhook(_)
+                        SchemaStatement::Role(_)
+                            | SchemaStatement::Object(ObjectStatement::Webhook(_))
                     ) =>
                 {
                     without_secrets(own).into()
                 }
-                Statement::Schema(change) if matches!(**change, SchemaStatement::Model(_)) => {
+                Statement::Schema(change)
+                    if matches!(**change, SchemaStatement::Object(ObjectStatement::Model(_))) =>
+                {
                     match own.split_once('(') {
                         Some((start, _)) => format!("{start}( …").into(),
                         None => own.into(),

@@ -4,7 +4,7 @@ use sqlparser::ast::{Expr, Ident, ObjectName};
 use sqlparser::parser::Parser;
 
 use super::Statement;
-use super::schema::SchemaStatement;
+use super::object::ObjectStatement;
 use super::table::{Options, options, put_options};
 use crate::grammar::{Grammar, ParseResult};
 use crate::print::{Print, Printer, clause, items, when};
@@ -97,7 +97,7 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         tables,
         options: parser.after("with", options)?.unwrap_or_default(),
     };
-    Ok(SchemaStatement::Graph(GraphStatement::Create(new)).into())
+    Ok(ObjectStatement::Graph(GraphStatement::Create(new)).into())
 }
 
 fn element_tables(parser: &mut Parser, are_edges: bool) -> ParseResult<Vec<ElementTable>> {
@@ -192,7 +192,7 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
         if_exists,
         change,
     };
-    Ok(SchemaStatement::Graph(statement).into())
+    Ok(ObjectStatement::Graph(statement).into())
 }
 
 impl Print for GraphStatement {

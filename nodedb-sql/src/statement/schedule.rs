@@ -3,7 +3,7 @@
 use sqlparser::ast::{Ident, ObjectName};
 use sqlparser::parser::Parser;
 
-use super::schema::SchemaStatement;
+use super::object::ObjectStatement;
 use super::table::{Options, options, put_options};
 use super::{Class, Statement, Syntax};
 use crate::grammar::{Grammar, ParseResult, unsupported};
@@ -72,7 +72,7 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         options,
         statement,
     };
-    Ok(SchemaStatement::Schedule(ScheduleStatement::Create(Box::new(new))).into())
+    Ok(ObjectStatement::Schedule(ScheduleStatement::Create(Box::new(new))).into())
 }
 
 /// False for statements that only concern their session, and for those that may hold a secret.
@@ -100,7 +100,7 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     super::topic::refuse_pause(parser)?;
     parser.need("owner to")?;
     let statement = ScheduleStatement::Owner(name, parser.name()?);
-    Ok(SchemaStatement::Schedule(statement).into())
+    Ok(ObjectStatement::Schedule(statement).into())
 }
 
 impl Print for Recurrence {

@@ -35,12 +35,8 @@ pub enum SchemaStatement {
     CreateMaterializedView(CreateMaterializedView),
     Refresh(Refresh),
     CreateTopic(super::topic::CreateTopic),
-    Group(super::topic::GroupStatement),
-    Webhook(super::webhook::WebhookStatement),
+    Object(super::object::ObjectStatement),
     Subscription(super::subscription::SubscriptionStatement),
-    Model(super::model::ModelStatement),
-    Schedule(super::schedule::ScheduleStatement),
-    Graph(super::property_graph::GraphStatement),
     CreateSchema {
         name: Ident,
         owner: Option<Ident>,
@@ -102,34 +98,24 @@ pub enum DropKind {
     Table,
     Array,
     Index,
-    View,
     MaterializedView,
     Topic,
-    ConsumerGroup,
-    Webhook,
-    Model,
-    Schedule,
-    PropertyGraph,
     Sequence,
     Extension,
     Schema,
     Type,
     Domain,
+    /// Another kind of catalog object, by its name in lower case, such as `consumer group`.
+    Object(&'static str),
 }
 
-const DROP_KINDS: [(&str, DropKind); 17] = [
+const DROP_KINDS: [(&str, DropKind); 11] = [
     ("TABLE", DropKind::Table),
     ("COLLECTION", DropKind::Table),
     ("ARRAY", DropKind::Array),
     ("INDEX", DropKind::Index),
-    ("VIEW", DropKind::View),
     ("MATERIALIZED VIEW", DropKind::MaterializedView),
     ("TOPIC", DropKind::Topic),
-    ("WEBHOOK", DropKind::Webhook),
-    ("MODEL", DropKind::Model),
-    ("CONSUMER GROUP", DropKind::ConsumerGroup),
-    ("SCHEDULE", DropKind::Schedule),
-    ("PROPERTY GRAPH", DropKind::PropertyGraph),
     ("SEQUENCE", DropKind::Sequence),
     ("EXTENSION", DropKind::Extension),
     ("SCHEMA", DropKind::Schema),
@@ -201,6 +187,11 @@ pub(super) fn drop(parser: &mut Parser) -> ParseResult<Statement> {
     };
     // It asks that reads and writes go on meanwhile. They do, unless the index enforces a constraint or has expressions.
     let _ = kind == DropKind::Index && parser.eat("concurrently");
+    drop_names(parser, kind)
+}
+
+/// Parses the rest of `DROP`, after the kind of object.
+pub(super) fn drop_names(parser: &mut Parser, kind: DropKind) -> ParseResult<Statement> {
     let (if_exists, names) = (
         parser.eat("if exists"),
         parser.list(Grammar::qualified_name)?,
@@ -267,12 +258,8 @@ impl Print for SchemaStatement {
             SchemaStatement::CreateMaterializedView(statement) => out.put(statement),
             SchemaStatement::Refresh(statement) => out.put(statement),
             SchemaStatement::CreateTopic(statement) => out.put(statement),
-            SchemaStatement::Webhook(statement) => out.put(statement),
+            SchemaStatement::Object(statement) => out.put(statement),
             SchemaStatement::Subscription(statement) => out.put(statement),
-            SchemaStatement::Model(statement) => out.put(statement),
-            SchemaStatement::Group(statement) => out.put(statement),
-            SchemaStatement::Schedule(statement) => out.put(statement),
-            SchemaStatement::Graph(statement) => out.put(statement),
             SchemaStatement::CreateSchema {
                 name,
                 owner,
@@ -294,9 +281,13 @@ impl Print for SchemaStatement {
             SchemaStatement::Database(statement) => out.put(statement),
             SchemaStatement::Reindex(statement) => out.put(statement),
             SchemaStatement::Drop(drop) => {
+                let kind = match drop.kind {
+                    DropKind::Object(name) => name,
+                    other => phrase_of(&DROP_KINDS, &other),
+                };
                 out.put((
                     "DROP ",
-                    phrase_of(&DROP_KINDS, &drop.kind),
+                    kind.to_uppercase().as_str(),
                     when(drop.if_exists, " IF EXISTS"),
                 ));
                 out.put((" ", &drop.names, when(drop.cascade, " CASCADE")));

@@ -3,6 +3,7 @@
 use sqlparser::ast::{self, Ident, ObjectName};
 use sqlparser::parser::Parser;
 
+use super::object::ObjectStatement;
 use super::schema::SchemaStatement;
 use super::table::{Options, options, put_options};
 use super::{Statement, source};
@@ -144,7 +145,7 @@ pub(super) fn create_group(parser: &mut Parser) -> ParseResult<Statement> {
         source,
         start,
     };
-    Ok(SchemaStatement::Group(GroupStatement { name, action }).into())
+    Ok(ObjectStatement::Group(GroupStatement { name, action }).into())
 }
 
 /// Fails if `PAUSE` or `RESUME` comes next. All kinds of consumers are paused and resumed with `ALTER CONSUMER`.
@@ -172,7 +173,7 @@ pub(super) fn alter_group(parser: &mut Parser) -> ParseResult<Statement> {
             }
         }
     };
-    Ok(SchemaStatement::Group(GroupStatement { name, action }).into())
+    Ok(ObjectStatement::Group(GroupStatement { name, action }).into())
 }
 
 impl Print for CreateTopic {

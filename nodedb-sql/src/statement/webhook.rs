@@ -4,7 +4,7 @@ use sqlparser::ast::Ident;
 use sqlparser::parser::Parser;
 
 use super::Statement;
-use super::schema::SchemaStatement;
+use super::object::ObjectStatement;
 use super::table::{Options, options, put_options};
 use super::topic::GroupSource;
 use crate::grammar::{Grammar, ParseResult};
@@ -82,7 +82,7 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         source,
         delivery: delivery(parser, true)?,
     };
-    Ok(SchemaStatement::Webhook(WebhookStatement { name, action }).into())
+    Ok(ObjectStatement::Webhook(WebhookStatement { name, action }).into())
 }
 
 pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
@@ -92,7 +92,7 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
         true => Action::Owner(parser.name()?),
         false => Action::Alter(delivery(parser, false)?),
     };
-    Ok(SchemaStatement::Webhook(WebhookStatement { name, action }).into())
+    Ok(ObjectStatement::Webhook(WebhookStatement { name, action }).into())
 }
 
 impl Print for WebhookStatement {

@@ -60,6 +60,9 @@ const IMPL_FILES_MAX: &[(&str, &str, usize)] = &[
     ("nodedb-control", "Session", 50),
 ];
 
+/// The files outside of the folders `object/` that name a variant of `catalog::object::Kind`.
+const KIND_FILES_MAX: usize = 15;
+
 /// The lines of a crate without its tests. A larger one is split.
 const CRATE_LINES_MAX: usize = 80_000;
 
@@ -78,6 +81,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<Problem> {
     let types = types.filter_map(|(package, name, max)| impl_files(tree, package, name, *max));
     let others = rewrites(tree, REWRITES_MAX)
         .into_iter()
+        .chain(kind_files(tree, KIND_FILES_MAX))
         .chain(crate_sizes(tree, CRATE_LINES_MAX));
     sizes.chain(types).chain(others).collect()
 }
@@ -110,6 +114,35 @@ fn impl_files(tree: &Tree, package: &str, name: &str, max: usize) -> Option<Prob
         return Some(Problem::new(OWN_PATH, 0, what, fix));
     }
     slack(&what, count, max)
+}
+
+fn kind_files(tree: &Tree, max: usize) -> Option<Problem> {
+    let imports = |code: &str| code.contains("object::") && find_word(code, "Kind").count() > 0;
+    let names_variant = |code: &str| {
+        let mut rests = find_word(code, "Kind").map(|at| &code[at + "Kind".len()..]);
+        rests.any(|rest| {
+            rest.strip_prefix("::")
+                .is_some_and(|name| name.starts_with(char::is_uppercase))
+        })
+    };
+    let is_counted =
+        |path: &str| path.contains("/src/") && !path.contains("/object/") && !is_test_file(path);
+    let files = tree.rust().filter(|(path, file)| {
+        let code = || {
+            file.lines
+                .iter()
+                .filter(|line| !line.test)
+                .map(|line| &*line.code)
+        };
+        is_counted(path) && code().any(imports) && code().any(names_variant)
+    });
+    let (count, what) = (files.count(), "files that name a kind of catalog object");
+    if count > max {
+        let what = format!("{count} {what}, at most {max} are allowed");
+        let fix = "read the kind's rules, or move the code to the kind's own module";
+        return Some(Problem::new(OWN_PATH, 0, what, fix));
+    }
+    slack(what, count, max)
 }
 
 fn crate_sizes(tree: &Tree, max: usize) -> Vec<Problem> {
@@ -257,6 +290,22 @@ mod tests {
         assert!(impl_files(&tree, "a", "Big", 0).is_some());
         assert!(crate_sizes(&tree, 3).is_empty());
         assert_eq!(crate_sizes(&tree, 2).len(), 1);
+    }
+
+    #[test]
+    fn files_that_name_a_kind_of_object_are_counted() {
+        let named = "use super::object::Kind;\nconst A: Kind = Kind::View;";
+        let tree = Tree::of(&[
+            ("a/src/a.rs", named),
+            ("a/src/object/a.rs", named),
+            (
+                "a/src/b.rs",
+                "use super::object::Kind;\nfn f() { Kind::all(); }",
+            ),
+            ("a/src/c.rs", "const A: Kind = Kind::View;"),
+        ]);
+        let problems = [0, 1, 2].map(|max| kind_files(&tree, max).is_some());
+        assert_eq!(problems, [true, false, true]);
     }
 
     #[test]

@@ -5,14 +5,32 @@ use std::sync::Arc;
 use nodedb_bridge::op::inverted::{self, Class};
 use nodedb_expr::extension::{Extension, PLPGSQL, Package};
 use nodedb_expr::routine::{Declared, Language};
-use nodedb_types::{Collection, Index, RoleId};
+use nodedb_types::{Collection, Index, RelationName, RoleId};
 use serde_json::{Map, Value as Json, json};
 
+use super::entry::{Entry, Namespace, OnDrop, Ownership, Rules};
 use super::{Header, Kind, Object, Stored};
 use crate::catalog::Snapshot;
 use crate::catalog::dependency::{Address, Part};
 
-pub(super) fn header(extension: &Extension) -> Header<'_> {
+pub(super) static ENTRY: Entry<Extension> = Entry {
+    rules: Rules {
+        name: "extension",
+        namespace: Namespace::Database,
+        has_name_lock: false,
+        ownership: Ownership::Custom,
+        dependents: |catalog, name| dependents(catalog, name),
+        on_drop: OnDrop::Tombstone(tombstone),
+    },
+    header,
+    access_mut: |own| &mut own.access,
+    requires: |_, _| false,
+    source: |_| None,
+    encode,
+    decode,
+};
+
+fn header(extension: &Extension) -> Header<'_> {
     Header {
         kind: Kind::Extension,
         id: extension.package.id,
@@ -22,13 +40,13 @@ pub(super) fn header(extension: &Extension) -> Header<'_> {
 }
 
 /// Adds the extension's fields to the JSON `definition`. Returns an empty string, because an extension has no source text.
-pub(super) fn encode(extension: &Extension, definition: &mut Map<String, Json>) -> &'static str {
+fn encode<'a>(extension: &'a Extension, definition: &mut Map<String, Json>) -> &'a str {
     definition.insert("comment".to_owned(), json!(extension.comment));
     definition.insert("dropped".to_owned(), json!(extension.is_dropped));
     ""
 }
 
-pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
+fn decode(stored: Stored<'_>) -> Option<Object> {
     Some(Object::Extension(Arc::new(Extension {
         package: Package::named(&stored.name)?,
         name: stored.name,
@@ -42,6 +60,15 @@ pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
     })))
 }
 
+/// `plpgsql` is installed unless a row says that it is dropped.
+fn tombstone(catalog: &Snapshot, name: &RelationName) -> Option<Object> {
+    let mut all = catalog.extensions().into_iter();
+    let language = all.find(|own| own.package.name == &**name && *own.package == PLPGSQL)?;
+    let mut dropped = Arc::unwrap_or_clone(language);
+    dropped.is_dropped = true;
+    Some(Object::Extension(Arc::new(dropped)))
+}
+
 impl Snapshot {
     pub fn extensions(&self) -> Vec<Arc<Extension>> {
         installed(self.objects_of(Kind::Extension))
@@ -49,7 +76,7 @@ impl Snapshot {
 }
 
 /// The definitions that call a function of an extension, have one of its types, or are written in its language.
-pub(super) fn dependents(catalog: &Snapshot, name: &str) -> Vec<Address> {
+fn dependents(catalog: &Snapshot, name: &str) -> Vec<Address> {
     let Some(package) = Package::named(name) else {
         return Vec::new();
     };

@@ -5,10 +5,28 @@ use std::sync::Arc;
 use nodedb_types::{CollectionId, StreamId};
 use serde_json::{Map, Value as Json, json};
 
+use super::entry::{Entry, Namespace, OnDrop, Ownership, Rules};
 use super::{Header, Kind, Object, Stored};
 use crate::catalog::group::{Group, Source};
 
-pub(super) fn header(group: &Group) -> Header<'_> {
+pub(super) static ENTRY: Entry<Group> = Entry {
+    rules: Rules {
+        name: "consumer group",
+        namespace: Namespace::Database,
+        has_name_lock: true,
+        ownership: Ownership::OwnerOnly,
+        dependents: |_, _| Vec::new(),
+        on_drop: OnDrop::DeleteWithState(crate::catalog::system::GROUP_POSITIONS),
+    },
+    header,
+    access_mut: |own| &mut own.access,
+    requires: |_, _| false,
+    source: |own| Some(own.source),
+    encode,
+    decode,
+};
+
+fn header(group: &Group) -> Header<'_> {
     Header {
         kind: Kind::Group,
         id: group.id,
@@ -17,7 +35,7 @@ pub(super) fn header(group: &Group) -> Header<'_> {
     }
 }
 
-pub(super) fn encode(group: &Group, definition: &mut Map<String, Json>) -> &'static str {
+fn encode<'a>(group: &'a Group, definition: &mut Map<String, Json>) -> &'a str {
     let (member, id) = match group.source {
         Source::Topic(id) => ("topic", id.0),
         Source::Stream(id) => ("stream", id.0),
@@ -26,7 +44,7 @@ pub(super) fn encode(group: &Group, definition: &mut Map<String, Json>) -> &'sta
     ""
 }
 
-pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
+fn decode(stored: Stored<'_>) -> Option<Object> {
     let id = |member| u32::try_from(stored.definition.get(member)?.as_u64()?).ok();
     let source = match id("topic") {
         Some(id) => Source::Topic(CollectionId(id)),

@@ -1,7 +1,8 @@
 //! Catalog objects that exist only as a definition: the cores know nothing of them.
 //!
 //! All kinds share the rows of `sys.objects`, the changes of a transaction, the startup path, the audit log and the
-//! dependency graph. A new kind is a variant of [`Kind`] and [`Object`], and a module beside this one.
+//! dependency graph. A new kind is a module beside this one with its `ENTRY`, and a line in the table `kinds!`.
+//! Code that handles all kinds reads the entries, and does not match on [`Kind`].
 //!
 //! | column | holds |
 //! |---|---|
@@ -10,6 +11,7 @@
 //! | `source` | the SQL text of the definition, such as a view's query |
 //! | `definition` | `kind`, `database`, the owner and privileges, and what the kind adds |
 
+mod entry;
 mod extension;
 mod group;
 mod model;
@@ -20,119 +22,167 @@ mod user_type;
 mod view;
 mod webhook;
 
+use std::any::Any;
 use std::sync::Arc;
 
 use nodedb_bridge::cron::Schedule;
 use nodedb_expr::extension::Extension;
 use nodedb_expr::property_graph::PropertyGraph;
-use nodedb_expr::routine::Routine;
 use nodedb_expr::user_type::UserType;
+use nodedb_sql::name;
 use nodedb_types::access::Access;
 use nodedb_types::schema::View;
 use nodedb_types::{CollectionId, DatabaseId, RelationName, Result, Value};
 use serde_json::{Map, Value as Json, json};
+use sqlparser::ast::ObjectName;
 
-use super::dependency::Address;
-use super::group::Group;
+use super::group::{Group, Source};
 use super::model::Model;
 use super::system::{corrupt, json_of, jsonb, text};
 use super::webhook::Webhook;
 use super::{Snapshot, access};
 
-/// The kind of a catalog object. Each kind has its own namespace within a schema.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Kind {
+pub use entry::{Namespace, OnDrop, Ownership, Rules};
+pub use routine::KeyedRoutine;
+
+/// Defines [`Kind`] and [`Object`] from a list of kinds, with the methods that pass a call on to the kind's entry.
+macro_rules! kinds {
+    ($($(#[$doc:meta])* $kind:ident($definition:ty) = $entry:expr,)*) => {
+        /// The kind of a catalog object.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        pub enum Kind {
+            $($(#[$doc])* $kind,)*
+        }
+
+        /// The definition of a catalog object.
+        #[derive(Clone, PartialEq, Debug)]
+        pub enum Object {
+            $($(#[$doc])* $kind(Arc<$definition>),)*
+        }
+
+        impl Kind {
+            pub fn all() -> impl Iterator<Item = Kind> {
+                [$(Kind::$kind),*].into_iter()
+            }
+
+            pub fn rules(self) -> &'static Rules {
+                match self {
+                    $(Kind::$kind => &$entry.rules,)*
+                }
+            }
+
+            fn decode(self, stored: Stored<'_>) -> Option<Object> {
+                match self {
+                    $(Kind::$kind => ($entry.decode)(stored),)*
+                }
+            }
+        }
+
+        impl Object {
+            pub fn header(&self) -> Header<'_> {
+                match self {
+                    $(Object::$kind(own) => ($entry.header)(own),)*
+                }
+            }
+
+            /// Returns the owner and the privileges, to change them. A definition that is shared is copied first.
+            pub fn access_mut(&mut self) -> &mut Access {
+                match self {
+                    $(Object::$kind(own) => ($entry.access_mut)(Arc::make_mut(own)),)*
+                }
+            }
+
+            /// Whether its definition names this table or view.
+            pub fn requires(&self, relation: &RelationName) -> bool {
+                match self {
+                    $(Object::$kind(own) => ($entry.requires)(own, relation),)*
+                }
+            }
+
+            /// The topic or change stream that the object reads.
+            pub fn source(&self) -> Option<Source> {
+                match self {
+                    $(Object::$kind(own) => ($entry.source)(own),)*
+                }
+            }
+
+            /// The definition without its type. Clones of an object return the same allocation.
+            pub(super) fn shared(&self) -> Arc<dyn Any + Send + Sync> {
+                match self {
+                    $(Object::$kind(own) => own.clone(),)*
+                }
+            }
+
+            fn encode(&self, definition: &mut Map<String, Json>) -> &str {
+                match self {
+                    $(Object::$kind(own) => ($entry.encode)(own, definition),)*
+                }
+            }
+        }
+    };
+}
+
+// A snapshot lists its objects in this order.
+kinds! {
     /// An enum, a composite type or a domain.
-    Type,
-    Extension,
-    View,
+    Type(UserType) = user_type::ENTRY,
+    Extension(Extension) = extension::ENTRY,
+    View(View) = view::ENTRY,
     /// A function or a procedure. Its name includes the types of its arguments.
-    Routine,
-    Schedule,
+    Routine(KeyedRoutine) = routine::ENTRY,
+    Schedule(Schedule) = schedule::ENTRY,
     /// A consumer group.
-    Group,
-    Webhook,
+    Group(Group) = group::ENTRY,
+    Webhook(Webhook) = webhook::ENTRY,
     /// A property graph.
-    Graph,
+    Graph(PropertyGraph) = property_graph::ENTRY,
     /// An embedding model.
-    Model,
+    Model(Model) = model::ENTRY,
 }
 
 impl Kind {
-    const ALL: [Kind; 9] = [
-        Kind::Extension,
-        Kind::Type,
-        Kind::View,
-        Kind::Routine,
-        Kind::Schedule,
-        Kind::Group,
-        Kind::Webhook,
-        Kind::Graph,
-        Kind::Model,
-    ];
-
     /// The name in stored rows and in messages.
     pub fn name(self) -> &'static str {
-        match self {
-            Kind::Type => "type",
-            Kind::Extension => "extension",
-            Kind::View => "view",
-            Kind::Routine => "function",
-            Kind::Schedule => "schedule",
-            Kind::Webhook => "webhook",
-            Kind::Group => "consumer group",
-            Kind::Graph => "property graph",
-            Kind::Model => "model",
-        }
+        self.rules().name
+    }
+
+    /// Looks up a kind by its [`Kind::name`].
+    pub fn named(name: &str) -> Option<Kind> {
+        Kind::all().find(|kind| kind.name() == name)
     }
 
     /// Whether the names of objects of this kind are qualified with a schema.
     pub fn has_schema(self) -> bool {
-        !matches!(
-            self,
-            Kind::Extension | Kind::Group | Kind::Webhook | Kind::Model
-        )
-    }
-
-    /// Returns the objects and parts that depend on the object `name`, and so cannot remain when it is dropped.
-    pub(super) fn dependents(self, catalog: &Snapshot, name: &RelationName) -> Vec<Address> {
-        match self {
-            Kind::Type => super::type_use::dependents(catalog, name),
-            Kind::Extension => extension::dependents(catalog, name),
-            Kind::Model => super::model::dependents(catalog, name),
-            Kind::Schedule | Kind::Group | Kind::Webhook => Vec::new(),
-            Kind::View | Kind::Graph => super::dependency::readers(catalog, name),
-            Kind::Routine => {
-                let routine = catalog.routine(name);
-                routine.map_or_else(Vec::new, |routine| {
-                    super::routines::callers_of_routine(catalog, routine)
-                })
-            }
-        }
+        self.rules().namespace != Namespace::Database
     }
 
     /// Whether objects of this kind share a namespace with tables, indexes and sequences.
     pub fn is_relation(self) -> bool {
-        match self {
-            Kind::Extension | Kind::Model => false,
-            Kind::Type | Kind::View | Kind::Graph => true,
-            Kind::Routine | Kind::Schedule | Kind::Group | Kind::Webhook => false,
-        }
+        matches!(
+            self.rules().namespace,
+            Namespace::Relations | Namespace::Types
+        )
     }
 }
 
-#[derive(Clone, PartialEq, Debug)]
-pub enum Object {
-    Type(Arc<UserType>),
-    Extension(Arc<Extension>),
-    View(Arc<View>),
-    /// A function or a procedure, with its [`Routine::key`].
-    Routine(RelationName, Arc<Routine>),
-    Schedule(Arc<Schedule>),
-    Group(Arc<Group>),
-    Webhook(Arc<Webhook>),
-    Graph(Arc<PropertyGraph>),
-    Model(Arc<Model>),
+impl Snapshot {
+    /// Looks up the object with this name among the kinds in [`Namespace::Relations`], such as views.
+    pub fn relation_object(&self, name: &RelationName) -> Option<&Object> {
+        Kind::all()
+            .filter(|kind| kind.rules().namespace == Namespace::Relations)
+            .find_map(|kind| self.object(kind, name))
+    }
+
+    /// Resolves the name of an object as written in a statement, whether or not the object exists.
+    pub fn object_name(&self, kind: Kind, written: &ObjectName) -> Result<RelationName> {
+        let (schema, name) = name::relation(written)?;
+        if !kind.has_schema() {
+            return Ok(RelationName::new("", name));
+        }
+        self.check_uses(schema.as_deref())?;
+        let exists = |name: &RelationName| self.object(kind, name).is_some();
+        Ok(self.path().find(schema.as_deref(), &name, exists))
+    }
 }
 
 /// The fields that all kinds of catalog object have.
@@ -153,60 +203,6 @@ struct Stored<'a> {
 }
 
 impl Object {
-    pub fn routine(routine: Arc<Routine>) -> Object {
-        Object::Routine(routine.key(), routine)
-    }
-
-    pub fn as_routine(&self) -> Option<&Arc<Routine>> {
-        match self {
-            Object::Routine(_, routine) => Some(routine),
-            _ => None,
-        }
-    }
-
-    pub fn header(&self) -> Header<'_> {
-        match self {
-            Object::Type(own) => user_type::header(own),
-            Object::Extension(own) => extension::header(own),
-            Object::View(view) => view::header(view),
-            Object::Routine(key, routine) => routine::header(key, routine),
-            Object::Schedule(own) => schedule::header(own),
-            Object::Group(own) => group::header(own),
-            Object::Webhook(own) => webhook::header(own),
-            Object::Graph(own) => property_graph::header(own),
-            Object::Model(own) => model::header(own),
-        }
-    }
-
-    /// Whether its definition names this table or view.
-    pub fn requires(&self, relation: &RelationName) -> bool {
-        match self {
-            Object::Type(_) | Object::Model(_) => false,
-            Object::Extension(_) | Object::Schedule(_) | Object::Group(_) | Object::Webhook(_) => {
-                false
-            }
-            Object::View(view) => view.reads.iter().any(|(read, _)| read == relation),
-            Object::Graph(graph) => graph.view.reads.iter().any(|(read, _)| read == relation),
-            Object::Routine(_, routine) => {
-                routine.required_relations().any(|name| name == relation)
-            }
-        }
-    }
-
-    pub fn as_view(&self) -> Option<&Arc<View>> {
-        match self {
-            Object::View(view) => Some(view),
-            _ => None,
-        }
-    }
-
-    pub fn as_type(&self) -> Option<&Arc<UserType>> {
-        match self {
-            Object::Type(own) => Some(own),
-            _ => None,
-        }
-    }
-
     /// Encodes the object as its row in `sys.objects`.
     pub fn row(&self, database: DatabaseId) -> Result<Vec<Value>> {
         let header = self.header();
@@ -214,17 +210,7 @@ impl Object {
         definition.insert("kind".to_owned(), json!(header.kind.name()));
         definition.insert("database".to_owned(), json!(database.0));
         access::put(&mut definition, header.access);
-        let source = match self {
-            Object::Type(own) => user_type::encode(own, &mut definition),
-            Object::Extension(own) => extension::encode(own, &mut definition),
-            Object::View(view) => view::encode(view, &mut definition),
-            Object::Routine(_, routine) => routine::encode(routine, &mut definition),
-            Object::Schedule(own) => schedule::encode(own, &mut definition),
-            Object::Group(own) => group::encode(own, &mut definition),
-            Object::Webhook(own) => webhook::encode(own, &mut definition),
-            Object::Graph(own) => property_graph::encode(own, &mut definition),
-            Object::Model(own) => model::encode(own, &mut definition),
-        };
+        let source = self.encode(&mut definition);
         Ok(vec![
             super::database::key(database, header.id.0),
             Value::Text(header.name.spelling()),
@@ -240,8 +226,7 @@ impl Object {
             return Err(bad());
         };
         let definition = json_of(definition)?;
-        let mut kinds = Kind::ALL.into_iter();
-        let kind = kinds.find(|kind| definition["kind"] == kind.name());
+        let kind = definition["kind"].as_str().and_then(Kind::named);
         let database = definition["database"].as_u64();
         let database = database.and_then(|id| id.try_into().ok()).map(DatabaseId);
         let stored = Stored {
@@ -251,17 +236,7 @@ impl Object {
             source: text(source)?,
             definition: &definition,
         };
-        let object = match kind.ok_or_else(bad)? {
-            Kind::Type => user_type::decode(stored),
-            Kind::Extension => extension::decode(stored),
-            Kind::View => view::decode(stored),
-            Kind::Routine => routine::decode(stored),
-            Kind::Schedule => schedule::decode(stored),
-            Kind::Group => group::decode(stored),
-            Kind::Webhook => webhook::decode(stored),
-            Kind::Graph => property_graph::decode(stored),
-            Kind::Model => model::decode(stored),
-        };
+        let object = kind.ok_or_else(bad)?.decode(stored);
         database.zip(object).ok_or_else(bad)
     }
 }
@@ -310,6 +285,37 @@ mod tests {
             let row = row_with(|all| all.retain(|name, _| name != member));
             assert!(Object::from_row(&row).is_err(), "{member}");
         }
+    }
+
+    #[test]
+    fn each_kind_has_its_own_name() {
+        assert!(Kind::all().all(|kind| Kind::named(kind.name()) == Some(kind)));
+    }
+
+    #[test]
+    fn each_drop_statement_names_a_kind() {
+        use nodedb_sql::statement::schema::{DropKind, SchemaStatement};
+        use nodedb_sql::statement::{STATEMENTS, Statement};
+
+        let drops = STATEMENTS
+            .iter()
+            .filter(|row| row.words.starts_with("drop "));
+        let parsed =
+            drops.filter_map(|row| nodedb_sql::parse::parse(&format!("{} x", row.words)).ok());
+        let mut names = Vec::new();
+        for parsed in parsed.flatten() {
+            if let Statement::Schema(statement) = parsed.statement
+                && let SchemaStatement::Drop(dropped) = *statement
+                && let DropKind::Object(name) = dropped.kind
+            {
+                names.push(name);
+            }
+        }
+        assert!(names.contains(&"consumer group"));
+        assert!(
+            names.iter().all(|name| Kind::named(name).is_some()),
+            "{names:?}"
+        );
     }
 
     #[test]

@@ -2,12 +2,31 @@
 
 use std::sync::Arc;
 
+use nodedb_types::access::ObjectKind;
 use serde_json::{Map, Value as Json};
 
+use super::entry::{Entry, Namespace, OnDrop, Ownership, Rules};
 use super::{Header, Kind, Object, Stored};
 use crate::catalog::model::{Model, Options};
 
-pub(super) fn header(model: &Model) -> Header<'_> {
+pub(super) static ENTRY: Entry<Model> = Entry {
+    rules: Rules {
+        name: "model",
+        namespace: Namespace::Database,
+        has_name_lock: true,
+        ownership: Ownership::Privileges(ObjectKind::Model),
+        dependents: |catalog, name| crate::catalog::model::dependents(catalog, name),
+        on_drop: OnDrop::Delete,
+    },
+    header,
+    access_mut: |own| &mut own.access,
+    requires: |_, _| false,
+    source: |_| None,
+    encode,
+    decode,
+};
+
+fn header(model: &Model) -> Header<'_> {
     Header {
         kind: Kind::Model,
         id: model.id,
@@ -16,12 +35,12 @@ pub(super) fn header(model: &Model) -> Header<'_> {
     }
 }
 
-pub(super) fn encode(model: &Model, definition: &mut Map<String, Json>) -> &'static str {
+fn encode<'a>(model: &'a Model, definition: &mut Map<String, Json>) -> &'a str {
     definition.insert("options".to_owned(), model.options.list().collect());
     ""
 }
 
-pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
+fn decode(stored: Stored<'_>) -> Option<Object> {
     let mut options = Options::default();
     for (name, value) in stored.definition.get("options")?.as_object()? {
         options.set(name, value.as_str()?).ok()?;

@@ -7,18 +7,36 @@ use nodedb_types::RelationName;
 use nodedb_types::schema::View;
 use serde_json::{Map, Value as Json, json};
 
+use super::entry::{Entry, Namespace, OnDrop, Ownership, Rules};
 use super::{Header, Kind, Object, Stored, view};
 use crate::catalog::Snapshot;
-use crate::catalog::dependency::Address;
+use crate::catalog::dependency::{self, Address};
 
-pub(super) fn header(graph: &PropertyGraph) -> Header<'_> {
+pub(super) static ENTRY: Entry<PropertyGraph> = Entry {
+    rules: Rules {
+        name: "property graph",
+        namespace: Namespace::Relations,
+        has_name_lock: false,
+        ownership: Ownership::OwnerOnly,
+        dependents: dependency::readers,
+        on_drop: OnDrop::Delete,
+    },
+    header,
+    access_mut: |own| &mut Arc::make_mut(&mut own.view).access,
+    requires: |own, relation| view::requires(&own.view, relation),
+    source: |_| None,
+    encode,
+    decode,
+};
+
+fn header(graph: &PropertyGraph) -> Header<'_> {
     Header {
         kind: Kind::Graph,
         ..view::header(&graph.view)
     }
 }
 
-pub(super) fn encode<'a>(graph: &'a PropertyGraph, definition: &mut Map<String, Json>) -> &'a str {
+fn encode<'a>(graph: &'a PropertyGraph, definition: &mut Map<String, Json>) -> &'a str {
     let elements = graph.elements.iter().map(|element| {
         let labels = element.labels.iter();
         let labels: Json = labels.map(|l| json!([l.name, l.properties])).collect();
@@ -34,7 +52,7 @@ pub(super) fn encode<'a>(graph: &'a PropertyGraph, definition: &mut Map<String, 
     view::encode(&graph.view, definition)
 }
 
-pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
+fn decode(stored: Stored<'_>) -> Option<Object> {
     let elements = list(&stored.definition["elements"], element)?;
     let view = view::decode(stored)?.as_view()?.clone();
     Some(Object::Graph(Arc::new(PropertyGraph { view, elements })))

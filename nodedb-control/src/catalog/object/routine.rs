@@ -7,11 +7,42 @@ use nodedb_expr::routine::{
     Routine, RoutineKind,
 };
 use nodedb_expr::volatility::Volatility;
+use nodedb_types::access::ObjectKind;
 use nodedb_types::{CollectionId, DataType, RelationName};
 use serde_json::{Map, Value as Json, json};
 
+use super::entry::{Entry, Namespace, OnDrop, Ownership, Rules};
 use super::{Header, Kind, Object, Stored};
-use crate::catalog::comment;
+use crate::catalog::dependency::Address;
+use crate::catalog::{Snapshot, comment, routines};
+
+/// A function or a procedure, with its [`Routine::key`].
+#[derive(Clone, PartialEq, Debug)]
+pub struct KeyedRoutine {
+    key: RelationName,
+    pub routine: Arc<Routine>,
+}
+
+pub(super) static ENTRY: Entry<KeyedRoutine> = Entry {
+    rules: Rules {
+        name: "function",
+        namespace: Namespace::Schema,
+        has_name_lock: false,
+        ownership: Ownership::Privileges(ObjectKind::Routine),
+        dependents,
+        on_drop: OnDrop::Delete,
+    },
+    header,
+    access_mut: |own| &mut Arc::make_mut(&mut own.routine).access,
+    requires: |own, relation| {
+        own.routine
+            .required_relations()
+            .any(|name| name == relation)
+    },
+    source: |_| None,
+    encode,
+    decode,
+};
 
 const KINDS: [(RoutineKind, &str); 2] = [
     (RoutineKind::Function, "function"),
@@ -60,17 +91,39 @@ fn list<T>(items: &Json, item: impl Fn(&Json) -> Option<T>) -> Option<Vec<T>> {
     items.as_array()?.iter().map(item).collect()
 }
 
-pub(super) fn header<'a>(key: &'a RelationName, routine: &'a Routine) -> Header<'a> {
+fn header(own: &KeyedRoutine) -> Header<'_> {
     Header {
         kind: Kind::Routine,
-        id: routine.id,
-        name: key,
-        access: &routine.access,
+        id: own.routine.id,
+        name: &own.key,
+        access: &own.routine.access,
+    }
+}
+
+fn dependents(catalog: &Snapshot, key: &RelationName) -> Vec<Address> {
+    let routine = catalog.routine(key);
+    routine.map_or_else(Vec::new, |routine| {
+        routines::callers_of_routine(catalog, routine)
+    })
+}
+
+impl Object {
+    pub fn routine(routine: Arc<Routine>) -> Object {
+        let key = routine.key();
+        Object::Routine(Arc::new(KeyedRoutine { key, routine }))
+    }
+
+    pub fn as_routine(&self) -> Option<&Arc<Routine>> {
+        match self {
+            Object::Routine(own) => Some(&own.routine),
+            _ => None,
+        }
     }
 }
 
 /// Adds the routine's members to `definition`, and returns its source.
-pub(super) fn encode<'a>(routine: &'a Routine, definition: &mut Map<String, Json>) -> &'a str {
+fn encode<'a>(keyed: &'a KeyedRoutine, definition: &mut Map<String, Json>) -> &'a str {
+    let routine = &keyed.routine;
     let parameter = |p: &Parameter| json!({"name": p.name, "mode": word(&MODES, p.mode), "type": type_json(&p.declared), "default": p.default});
     let (attributes, requires) = (&routine.attributes, &routine.requires);
     let own = json!({
@@ -120,7 +173,7 @@ fn type_of(stored: &Json) -> Option<Declared> {
     polymorphic.or_else(|| DataType::from_spelling(name).map(Declared::Is))
 }
 
-pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
+fn decode(stored: Stored<'_>) -> Option<Object> {
     let own = stored.definition.get("routine")?;
     let text = |value: &Json| value.as_str().map(str::to_owned);
     let number = |value: &Json| value.as_str()?.parse().ok();

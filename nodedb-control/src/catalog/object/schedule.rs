@@ -6,9 +6,27 @@ use nodedb_bridge::cron::timing::Timing;
 use nodedb_bridge::cron::{Missed, Schedule};
 use serde_json::{Map, Value as Json, json};
 
+use super::entry::{Entry, Namespace, OnDrop, Ownership, Rules};
 use super::{Header, Kind, Object, Stored};
 
-pub(super) fn header(schedule: &Schedule) -> Header<'_> {
+pub(super) static ENTRY: Entry<Schedule> = Entry {
+    rules: Rules {
+        name: "schedule",
+        namespace: Namespace::Schema,
+        has_name_lock: true,
+        ownership: Ownership::OwnerOnly,
+        dependents: |_, _| Vec::new(),
+        on_drop: OnDrop::DeleteWithState(crate::catalog::system::SCHEDULE_RUNS),
+    },
+    header,
+    access_mut: |own| &mut own.access,
+    requires: |_, _| false,
+    source: |_| None,
+    encode,
+    decode,
+};
+
+fn header(schedule: &Schedule) -> Header<'_> {
     Header {
         kind: Kind::Schedule,
         id: schedule.id,
@@ -17,7 +35,7 @@ pub(super) fn header(schedule: &Schedule) -> Header<'_> {
     }
 }
 
-pub(super) fn encode<'a>(schedule: &'a Schedule, definition: &mut Map<String, Json>) -> &'a str {
+fn encode<'a>(schedule: &'a Schedule, definition: &mut Map<String, Json>) -> &'a str {
     let timing = match &schedule.timing {
         Timing::Cron(cron) => ("cron", json!([cron.expression, cron.zone.name()])),
         Timing::Every(seconds) => ("every", json!(seconds)),
@@ -34,7 +52,7 @@ pub(super) fn encode<'a>(schedule: &'a Schedule, definition: &mut Map<String, Js
     &schedule.statement
 }
 
-pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
+fn decode(stored: Stored<'_>) -> Option<Object> {
     let all = stored.definition;
     let timing = match all.get("cron") {
         Some(cron) => Timing::cron(cron[0].as_str()?, cron[1].as_str()?).ok()?,

@@ -9,15 +9,35 @@
 use std::sync::Arc;
 
 use nodedb_expr::user_type::{Body, Composite, Declared, Domain, UserType};
+use nodedb_types::access::ObjectKind;
 use nodedb_types::datatype::{Enum, Field, Label, oid};
 use nodedb_types::schema::Check;
 use nodedb_types::{CollectionId, DataType};
 use serde_json::{Map, Value as Json, json};
 
+use super::entry::{Entry, Namespace, OnDrop, Ownership, Rules};
 use super::{Header, Kind, Object, Stored};
 use crate::catalog::comment;
 
-pub(super) fn header(own: &UserType) -> Header<'_> {
+pub(super) static ENTRY: Entry<UserType> = Entry {
+    rules: Rules {
+        name: "type",
+        namespace: Namespace::Types,
+        has_name_lock: false,
+        // No statement grants a privilege on a type, but its owner changes like that of a table.
+        ownership: Ownership::Privileges(ObjectKind::Table),
+        dependents: crate::catalog::type_use::dependents,
+        on_drop: OnDrop::Delete,
+    },
+    header,
+    access_mut: |own| &mut own.access,
+    requires: |_, _| false,
+    source: |_| None,
+    encode,
+    decode,
+};
+
+fn header(own: &UserType) -> Header<'_> {
     Header {
         kind: Kind::Type,
         id: own.id,
@@ -27,7 +47,7 @@ pub(super) fn header(own: &UserType) -> Header<'_> {
 }
 
 /// Adds the type's fields to the JSON `definition`. Returns an empty string, because a type has no source text.
-pub(super) fn encode(own: &UserType, definition: &mut Map<String, Json>) -> &'static str {
+fn encode<'a>(own: &'a UserType, definition: &mut Map<String, Json>) -> &'a str {
     let mut put = |name: &str, member: Json| definition.insert(name.to_owned(), member);
     put("comments", comment::json(&own.comments));
     match &own.body {
@@ -67,7 +87,7 @@ pub(super) fn encode(own: &UserType, definition: &mut Map<String, Json>) -> &'st
 }
 
 /// Decodes a stored user-defined type. The other types that it refers to are not resolved to their definitions yet.
-pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
+fn decode(stored: Stored<'_>) -> Option<Object> {
     let (id, definition) = (stored.id, stored.definition);
     let body = if let Some(labels) = definition.get("labels") {
         Body::Enum(Enum::new(
@@ -88,6 +108,15 @@ pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
         access: stored.access,
         comments: comment::member(definition)?,
     })))
+}
+
+impl Object {
+    pub fn as_type(&self) -> Option<&Arc<UserType>> {
+        match self {
+            Object::Type(own) => Some(own),
+            _ => None,
+        }
+    }
 }
 
 fn each<T>(list: &Json, read: fn(&Json) -> Option<T>) -> Option<Vec<T>> {

@@ -2,13 +2,32 @@
 
 use std::sync::Arc;
 
+use nodedb_types::access::ObjectKind;
 use nodedb_types::schema::View;
 use nodedb_types::view::ViewOptions;
 use nodedb_types::{DataType, RelationName};
 use serde_json::{Map, Value as Json, json};
 
+use super::entry::{Entry, Namespace, OnDrop, Ownership, Rules};
 use super::{Header, Kind, Object, Stored};
-use crate::catalog::{Snapshot, access, comment};
+use crate::catalog::{Snapshot, access, comment, dependency};
+
+pub(super) static ENTRY: Entry<View> = Entry {
+    rules: Rules {
+        name: "view",
+        namespace: Namespace::Relations,
+        has_name_lock: false,
+        ownership: Ownership::Privileges(ObjectKind::Table),
+        dependents: dependency::readers,
+        on_drop: OnDrop::Delete,
+    },
+    header,
+    access_mut: |own| &mut own.access,
+    requires,
+    source: |_| None,
+    encode,
+    decode,
+};
 
 pub(super) fn header(view: &View) -> Header<'_> {
     Header {
@@ -17,6 +36,10 @@ pub(super) fn header(view: &View) -> Header<'_> {
         name: &view.name,
         access: &view.access,
     }
+}
+
+pub(super) fn requires(view: &View, relation: &RelationName) -> bool {
+    view.reads.iter().any(|(read, _)| read == relation)
 }
 
 /// Adds the view's members to `definition`, and returns its source.
@@ -59,6 +82,15 @@ pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
     })))
 }
 
+impl Object {
+    pub fn as_view(&self) -> Option<&Arc<View>> {
+        match self {
+            Object::View(view) => Some(view),
+            _ => None,
+        }
+    }
+}
+
 impl Snapshot {
     pub fn view(&self, name: &RelationName) -> Option<&Arc<View>> {
         self.object(Kind::View, name)?.as_view()
@@ -82,7 +114,6 @@ impl Snapshot {
             .stored_queries()
             .cloned()
             .chain(materialized.map(Arc::new));
-        all.filter(|view| view.reads.iter().any(|(read, _)| read == relation))
-            .collect()
+        all.filter(|view| requires(view, relation)).collect()
     }
 }

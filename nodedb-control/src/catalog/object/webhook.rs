@@ -5,11 +5,29 @@ use std::sync::Arc;
 use nodedb_types::{CollectionId, StreamId};
 use serde_json::{Map, Value as Json, json};
 
+use super::entry::{Entry, Namespace, OnDrop, Ownership, Rules};
 use super::{Header, Kind, Object, Stored};
 use crate::catalog::group::Source;
 use crate::catalog::webhook::{Options, Secret, Webhook};
 
-pub(super) fn header(webhook: &Webhook) -> Header<'_> {
+pub(super) static ENTRY: Entry<Webhook> = Entry {
+    rules: Rules {
+        name: "webhook",
+        namespace: Namespace::Database,
+        has_name_lock: true,
+        ownership: Ownership::OwnerOnly,
+        dependents: |_, _| Vec::new(),
+        on_drop: OnDrop::Delete,
+    },
+    header,
+    access_mut: |own| &mut own.access,
+    requires: |_, _| false,
+    source: |own| Some(own.source),
+    encode,
+    decode,
+};
+
+fn header(webhook: &Webhook) -> Header<'_> {
     Header {
         kind: Kind::Webhook,
         id: webhook.id,
@@ -18,7 +36,7 @@ pub(super) fn header(webhook: &Webhook) -> Header<'_> {
     }
 }
 
-pub(super) fn encode<'a>(webhook: &'a Webhook, definition: &mut Map<String, Json>) -> &'a str {
+fn encode<'a>(webhook: &'a Webhook, definition: &mut Map<String, Json>) -> &'a str {
     let source = match webhook.source {
         Source::Topic(id) => ("topic", id.0),
         Source::Stream(id) => ("stream", id.0),
@@ -30,7 +48,7 @@ pub(super) fn encode<'a>(webhook: &'a Webhook, definition: &mut Map<String, Json
     &webhook.url
 }
 
-pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
+fn decode(stored: Stored<'_>) -> Option<Object> {
     let number = |member| u32::try_from(stored.definition.get(member)?.as_u64()?).ok();
     Some(Object::Webhook(Arc::new(Webhook {
         id: stored.id,

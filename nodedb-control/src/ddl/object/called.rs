@@ -49,7 +49,7 @@ impl Uses {
                     self.add_texts(&domain.default);
                 }
             }
-            Change::PutObject(Object::Routine(_, routine)) => self.add_routine(routine),
+            Change::PutObject(Object::Routine(own)) => self.add_routine(&own.routine),
             _ => {}
         }
         if let Change::PutObject(object) | Change::DropObject(object) = change {
@@ -253,7 +253,8 @@ pub fn refuse_temporary(ddl: &DdlContext) -> Result<()> {
                     .iter()
                     .any(|own| own.is_async && is_temporary(&own.routine));
             }
-            Change::PutObject(Object::Routine(_, routine)) if !routine.name.is_temporary() => {
+            Change::PutObject(Object::Routine(own)) if !own.routine.name.is_temporary() => {
+                let routine = &own.routine;
                 is_found |= routine.required_relations().any(|name| name.is_temporary());
                 is_found |= routine.requires.routines.iter().any(is_temporary);
             }

@@ -164,14 +164,6 @@ async fn redefine(
     super::replace(ddl, Object::Extension(Arc::new(new))).await
 }
 
-/// Deletes a locked extension that has no dependents.
-pub(in crate::ddl) async fn delete(ddl: &DdlContext, name: &RelationName) -> Result<()> {
-    match installed(ddl, name).filter(|found| *found.package == PLPGSQL) {
-        Some(language) => redefine(ddl, &language, |new| new.is_dropped = true).await,
-        None => super::delete_row(ddl, Kind::Extension, name).await,
-    }
-}
-
 pub(in crate::ddl) async fn describe(
     ddl: &DdlContext,
     name: &str,

@@ -44,12 +44,7 @@ pub async fn run(ddl: &DdlContext, statement: GroupStatement, stop: &mut Stop) -
                     .await??;
             }
         }
-        GroupAction::Owner(to) => {
-            let to = ddl.role(&to)?;
-            owned::check_member(ddl, &to)?;
-            let group = owned::require_own(ddl, Kind::Group, &name, stop).await?;
-            owned::give(ddl, group, to.id, stop).await?;
-        }
+        GroupAction::Owner(to) => owned::change_owner(ddl, Kind::Group, &name, &to, stop).await?,
     }
     Ok(Outcome::Done)
 }

@@ -14,16 +14,45 @@ pub mod user_type;
 pub mod view;
 pub mod webhook;
 
-use nodedb_types::{CollectionId, RelationName, Result, RoleId};
+use nodedb_sql::statement::object::ObjectStatement;
+use nodedb_types::{CollectionId, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::attempt::Definition;
-use super::change::DdlContext;
+use super::change::{DdlContext, Outcome};
 use super::stop::Stop;
 use crate::catalog::dependency::Address;
-use crate::catalog::object::{Kind, Object};
+use crate::catalog::object::{Kind, Namespace, Object, OnDrop};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, system};
 use crate::persist::{boot, store};
+
+/// Runs a statement that creates or changes an object of one kind.
+pub(super) async fn run(
+    ddl: &DdlContext,
+    statement: ObjectStatement,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    // On the heap, so that this future is not as large as the largest of them.
+    match statement {
+        ObjectStatement::Group(own) => Box::pin(group::run(ddl, own, stop)).await,
+        ObjectStatement::Webhook(own) => Box::pin(webhook::run(ddl, own, stop)).await,
+        ObjectStatement::Model(own) => Box::pin(model::run(ddl, own, stop)).await,
+        ObjectStatement::Schedule(own) => Box::pin(schedule::run(ddl, own, stop)).await,
+        ObjectStatement::Graph(own) => Box::pin(property_graph::run(ddl, own, stop)).await,
+    }
+}
+
+/// Returns the error for an object that does not exist.
+pub(super) fn undefined(ddl: &DdlContext, kind: Kind, name: &RelationName) -> Failure {
+    match kind.rules().namespace {
+        Namespace::Relations => super::comment::absent(&ddl.catalog(), name, kind.name()),
+        Namespace::Types => user_type::undefined(&nodedb_sql::name::written(name)),
+        Namespace::Schema | Namespace::Database => {
+            let message = format!("{} \"{name}\" does not exist", kind.name());
+            Failure::new(SqlState::UndefinedObject, message)
+        }
+    }
+}
 
 /// Locks the types, routines and extensions that a statement's new definitions use. `before` is the catalog at the start of
 /// the statement. If one of the objects has changed since then, the attempt ends and the statement runs again.
@@ -77,19 +106,31 @@ pub(super) async fn replace(ddl: &DdlContext, object: Object) -> Result<()> {
     Ok(())
 }
 
-/// Deletes a locked object that has no dependents.
+/// Deletes a locked object that has no dependents. An object that is gone already is skipped.
 pub(super) async fn delete(ddl: &DdlContext, kind: Kind, name: &RelationName) -> Result<()> {
-    match kind {
-        Kind::Extension => extension::delete(ddl, name).await,
-        Kind::Schedule => owned::delete(ddl, kind, name, system::SCHEDULE_RUNS).await,
-        Kind::Webhook | Kind::Model => {
-            ddl.delete(system::NAMES, owned::name_key(ddl, kind, name))
-                .await?;
-            delete_row(ddl, kind, name).await
-        }
-        Kind::Group => owned::delete(ddl, kind, name, system::GROUP_POSITIONS).await,
-        _ => delete_row(ddl, kind, name).await,
+    let rules = kind.rules();
+    if let OnDrop::Tombstone(tombstone) = rules.on_drop
+        && let Some(tombstone) = tombstone(&ddl.catalog(), name)
+    {
+        return replace(ddl, tombstone).await;
     }
+    let Some(object) = ddl.catalog().object(kind, name).cloned() else {
+        return Ok(());
+    };
+    let id = object.header().id;
+    if let OnDrop::DeleteWithState(state) = rules.on_drop {
+        ddl.delete_parts(state, id).await?;
+    }
+    if rules.has_name_lock {
+        ddl.delete(system::NAMES, owned::name_key(ddl, kind, name))
+            .await?;
+    }
+    ddl.delete(system::OBJECTS, ddl.row_key(id.0)).await?;
+    if kind.is_relation() {
+        ddl.unname(vec![name.clone()]).await?;
+    }
+    ddl.note(Change::DropObject(object));
+    Ok(())
 }
 
 /// Returns a role's objects of the kinds that have an owner but no privileges, such as extensions and schedules.
@@ -114,17 +155,4 @@ pub(super) async fn reassign(
 ) -> Result<()> {
     owned::reassign(ddl, from, to, stop).await?;
     extension::reassign(ddl, from, to, stop).await
-}
-
-async fn delete_row(ddl: &DdlContext, kind: Kind, name: &RelationName) -> Result<()> {
-    let Some(object) = ddl.catalog().object(kind, name).cloned() else {
-        return Ok(());
-    };
-    ddl.delete(system::OBJECTS, ddl.row_key(object.header().id.0))
-        .await?;
-    if kind.is_relation() {
-        ddl.unname(vec![name.clone()]).await?;
-    }
-    ddl.note(Change::DropObject(object));
-    Ok(())
 }

@@ -53,14 +53,7 @@ pub async fn run(ddl: &DdlContext, statement: ModelStatement, stop: &mut Stop) -
             ddl.note(Change::DropObject(Object::Model(Arc::new(old.clone()))));
             replace(ddl, Model { name: to, ..old }).await?;
         }
-        Action::Owner(to) => {
-            let to = ddl.role(&to)?;
-            owned::check_member(ddl, &to)?;
-            let mut changed = lock_own(ddl, &name, stop).await?;
-            ddl.keep_role(to.id, stop).await?;
-            changed.access.give_to(to.id);
-            replace(ddl, changed).await?;
-        }
+        Action::Owner(to) => owned::change_owner(ddl, Kind::Model, &name, &to, stop).await?,
     }
     Ok(Outcome::Done)
 }
@@ -77,7 +70,7 @@ async fn lock_own(ddl: &DdlContext, name: &RelationName, stop: &mut Stop) -> Res
 }
 
 /// Replaces the stored definition of a locked model.
-pub(in crate::ddl) async fn replace(ddl: &DdlContext, model: Model) -> Result<()> {
+async fn replace(ddl: &DdlContext, model: Model) -> Result<()> {
     super::replace(ddl, Object::Model(Arc::new(model))).await
 }
 

@@ -1,21 +1,18 @@
 //! What schedules, consumer groups and webhooks share: a name of their own kind, an owner, no privileges, and rows of state.
 //! Property graphs are owned in the same way.
 
-use std::sync::Arc;
-
 use nodedb_types::limits::OWNED_CONSUMERS_MAX;
 use nodedb_types::role::Role;
 use nodedb_types::{CollectionId, Failure, RelationName, Result, RoleId, SqlState, Value};
+use sqlparser::ast::Ident;
 
 use crate::catalog::group::Source;
-use crate::catalog::object::{Kind, Object};
+use crate::catalog::object::{Kind, Object, Ownership};
 use crate::catalog::{Snapshot, system};
 use crate::ddl::change::{DdlContext, duplicate};
 use crate::ddl::consumer::{self, Start};
 use crate::ddl::stop::Stop;
 use crate::persist::store;
-
-const KINDS: [Kind; 4] = [Kind::Schedule, Kind::Group, Kind::Webhook, Kind::Graph];
 
 /// Returns the `sys.names` key that reserves an object's name. No relation can have this key. The row exists only to
 /// serialize transactions that want the same name, so startup may delete it.
@@ -93,10 +90,8 @@ pub(in crate::ddl) async fn lock_to_drop(
     stop: &mut Stop,
 ) -> Result<Option<Object>> {
     let reads_own_source = |object: &Object| {
-        let (catalog, source) = match object {
-            Object::Group(group) => (ddl.catalog(), group.source),
-            Object::Webhook(webhook) => (ddl.catalog(), webhook.source),
-            _ => return false,
+        let (catalog, Some(source)) = (ddl.catalog(), object.source()) else {
+            return false;
         };
         let table = match source {
             Source::Topic(id) => Some(id),
@@ -120,10 +115,7 @@ pub(super) async fn require_own(
 ) -> Result<Object> {
     lock_own(ddl, (kind, name), |_| false, stop)
         .await?
-        .ok_or_else(|| {
-            let message = format!("{} \"{name}\" does not exist", kind.name());
-            Failure::new(SqlState::UndefinedObject, message)
-        })
+        .ok_or_else(|| super::undefined(ddl, kind, name))
 }
 
 /// Fails with 42501 unless the current role is a superuser or a member of the role `of`.
@@ -136,6 +128,20 @@ pub(crate) fn check_member(ddl: &DdlContext, of: &Role) -> Result<()> {
     Err(Failure::new(SqlState::InsufficientPrivilege, message))
 }
 
+/// Runs `ALTER … OWNER TO`. The current role must own the object, and be a member of the role `to`.
+pub(super) async fn change_owner(
+    ddl: &DdlContext,
+    kind: Kind,
+    name: &RelationName,
+    to: &Ident,
+    stop: &mut Stop,
+) -> Result<()> {
+    let to = ddl.role(to)?;
+    check_member(ddl, &to)?;
+    let object = require_own(ddl, kind, name, stop).await?;
+    give(ddl, object, to.id, stop).await
+}
+
 /// Changes the owner of a locked object to the role `to`.
 pub(super) async fn give(
     ddl: &DdlContext,
@@ -144,21 +150,14 @@ pub(super) async fn give(
     stop: &mut Stop,
 ) -> Result<()> {
     ddl.keep_role(to, stop).await?;
-    match &mut object {
-        Object::Schedule(own) => Arc::make_mut(own).access.give_to(to),
-        Object::Webhook(own) => Arc::make_mut(own).access.give_to(to),
-        Object::Group(own) => Arc::make_mut(own).access.give_to(to),
-        Object::Graph(own) => Arc::make_mut(&mut Arc::make_mut(own).view)
-            .access
-            .give_to(to),
-        _ => return Err(Failure::internal("an object of another kind")),
-    }
+    object.access_mut().give_to(to);
     super::replace(ddl, object).await
 }
 
+/// Returns a role's objects of the kinds with [`Ownership::OwnerOnly`].
 pub fn of_role(catalog: &Snapshot, role: RoleId) -> impl Iterator<Item = (Kind, RelationName)> {
-    let all = KINDS
-        .into_iter()
+    let all = Kind::all()
+        .filter(|kind| kind.rules().ownership == Ownership::OwnerOnly)
         .flat_map(|kind| catalog.objects_of(kind))
         .map(Object::header);
     all.filter(move |own| own.access.owner == role)
@@ -178,18 +177,4 @@ pub(super) async fn reassign(
         }
     }
     Ok(())
-}
-
-/// Deletes a locked object, and the rows that hold its state in the system collection `state`.
-pub(super) async fn delete(
-    ddl: &DdlContext,
-    kind: Kind,
-    name: &RelationName,
-    state: CollectionId,
-) -> Result<()> {
-    if let Some(object) = ddl.catalog().object(kind, name) {
-        ddl.delete_parts(state, object.header().id).await?;
-        ddl.delete(system::NAMES, name_key(ddl, kind, name)).await?;
-    }
-    super::delete_row(ddl, kind, name).await
 }

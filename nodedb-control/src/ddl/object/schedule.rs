@@ -26,12 +26,9 @@ pub async fn run(
     match statement {
         ScheduleStatement::Create(new) => create(ddl, &new, stop).await,
         ScheduleStatement::Owner(name, to) => {
-            let (name, to) = (ddl.catalog().schedule_name(&name)?, ddl.role(&to)?);
-            owned::check_member(ddl, &to)?;
-            let schedule = owned::require_own(ddl, Kind::Schedule, &name, stop).await?;
-            owned::give(ddl, schedule, to.id, stop)
-                .await
-                .map(|()| Outcome::Done)
+            let name = ddl.catalog().object_name(Kind::Schedule, &name)?;
+            owned::change_owner(ddl, Kind::Schedule, &name, &to, stop).await?;
+            Ok(Outcome::Done)
         }
     }
 }

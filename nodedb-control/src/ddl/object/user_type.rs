@@ -48,7 +48,7 @@ pub async fn run(ddl: &DdlContext, statement: TypeStatement, stop: &mut Stop) ->
             }
         }
         Action::Owner(to) => {
-            let object = grant::Object::Type(old.name.clone());
+            let object = grant::Object::Stored(Kind::Type, old.name.clone());
             owner::give_object(ddl, object, &*ddl.role(&to)?, stop).await
         }
         Action::Label(change) => change_label(ddl, &old, change, stop).await,
@@ -148,8 +148,8 @@ pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> 
                 uses.extend(type_use::of_view(&known, view));
             }
             Change::PutObject(Object::Type(new)) => uses.extend(type_use::of_type(&known, new)),
-            Change::PutObject(Object::Routine(_, new)) => {
-                uses.extend(type_use::of_routine(&known, new))
+            Change::PutObject(Object::Routine(new)) => {
+                uses.extend(type_use::of_routine(&known, &new.routine))
             }
             _ => {}
         }

@@ -52,12 +52,7 @@ pub async fn run(
                 super::replace(ddl, Object::Webhook(webhook)).await?;
             }
         }
-        Action::Owner(to) => {
-            let to = ddl.role(&to)?;
-            owned::check_member(ddl, &to)?;
-            let webhook = owned::require_own(ddl, Kind::Webhook, &name, stop).await?;
-            owned::give(ddl, webhook, to.id, stop).await?;
-        }
+        Action::Owner(to) => owned::change_owner(ddl, Kind::Webhook, &name, &to, stop).await?,
     }
     Ok(Outcome::Done)
 }

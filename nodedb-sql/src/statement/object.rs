@@ -1,0 +1,45 @@
+//! The statements of the kinds of catalog object that exist only as a definition.
+//!
+//! Each kind parses its own `CREATE` and `ALTER` in a module beside this one. All share the grammar of `DROP`.
+
+use sqlparser::parser::Parser;
+
+use super::Statement;
+use super::schema::{self, DropKind, SchemaStatement};
+use crate::grammar::{Grammar, ParseResult};
+use crate::print::{Print, Printer};
+
+/// A statement that creates or changes an object of one kind.
+#[derive(Debug, Clone, PartialEq)]
+pub enum ObjectStatement {
+    Group(super::topic::GroupStatement),
+    Webhook(super::webhook::WebhookStatement),
+    Model(super::model::ModelStatement),
+    Schedule(super::schedule::ScheduleStatement),
+    Graph(super::property_graph::GraphStatement),
+}
+
+impl From<ObjectStatement> for Statement {
+    fn from(statement: ObjectStatement) -> Statement {
+        SchemaStatement::Object(statement).into()
+    }
+}
+
+/// Parses `DROP` of the kind that the statement's row in the table of statements names.
+pub(super) fn drop(parser: &mut Parser) -> ParseResult<Statement> {
+    let words = super::find(parser)?.words;
+    parser.need(words)?;
+    schema::drop_names(parser, DropKind::Object(words.trim_start_matches("drop ")))
+}
+
+impl Print for ObjectStatement {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            ObjectStatement::Group(statement) => out.put(statement),
+            ObjectStatement::Webhook(statement) => out.put(statement),
+            ObjectStatement::Model(statement) => out.put(statement),
+            ObjectStatement::Schedule(statement) => out.put(statement),
+            ObjectStatement::Graph(statement) => out.put(statement),
+        }
+    }
+}
