@@ -20,7 +20,7 @@ import time
 import duckdb
 import psycopg
 
-from peer_postgres import MeasuredServer, measured_postgres, cpu_seconds
+from peer_postgres import MeasuredServer, cpu_seconds, measured_postgres
 
 # CPU time has ticks of 10 ms, so a question is repeated for so many seconds in one measurement.
 SECONDS_MIN = 0.5

@@ -22,7 +22,7 @@ import tempfile
 import time
 
 from harness import pg_tool
-from peer_postgres import MeasuredServer, measured_postgres, address, cpu_seconds, psql
+from peer_postgres import MeasuredServer, address, cpu_seconds, measured_postgres, psql
 
 AFTERWARDS = 3
 TABLE = "CREATE TABLE load (id BIGINT PRIMARY KEY, number INT, letters TEXT)"

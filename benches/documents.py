@@ -22,7 +22,7 @@ import psycopg
 import pyarrow.parquet as parquet
 
 from harness import pg_tool
-from peer_postgres import MeasuredServer, measured_postgres, address, cpu_seconds, psql
+from peer_postgres import MeasuredServer, address, cpu_seconds, measured_postgres, psql
 
 AFTERWARDS = 1
 LEFT_OUT = ("embedding", "location", "lat", "lon")

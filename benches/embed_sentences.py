@@ -15,10 +15,10 @@ import time
 
 os.environ.update(TOKENIZERS_PARALLELISM="false", OMP_NUM_THREADS="1")
 
-import numpy as np  # noqa: E402
-import onnxruntime  # noqa: E402
-from huggingface_hub import hf_hub_download  # noqa: E402
-from tokenizers import Tokenizer  # noqa: E402
+import numpy as np
+import onnxruntime
+from huggingface_hub import hf_hub_download
+from tokenizers import Tokenizer
 
 MODEL = "Xenova/all-MiniLM-L6-v2"
 TOKENS_PER_BATCH = 512

@@ -29,7 +29,7 @@ import igraph
 import numpy as np
 import psycopg
 
-from peer_postgres import MeasuredServer, measured_postgres, cpu_seconds
+from peer_postgres import MeasuredServer, cpu_seconds, measured_postgres
 
 # The clock of a process ticks every 10 ms, so short work is repeated for this long.
 MEASURED_S_MIN = 0.5

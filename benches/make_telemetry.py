@@ -8,7 +8,10 @@ Columns: ts (timestamp, ms, ascending over one day), qname (50,000 names with a 
 resolver (20), client_ip (10,000), cached (bool), elapsed_ms (double).
 """
 import sys
-import numpy as np, pyarrow as pa, pyarrow.parquet as pq
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
 
 out, rows, seed = sys.argv[1], int(sys.argv[2]) if len(sys.argv) > 2 else 10_000_000, int(sys.argv[3]) if len(sys.argv) > 3 else 7
 rng = np.random.default_rng(seed)

@@ -26,7 +26,7 @@ os.environ["PGSSLMODE"] = "disable"
 TICK = os.sysconf("SC_CLK_TCK")
 ROWS = 100_000
 
-SELECT = "\\set id random(1, %d)\nSELECT payload FROM bench WHERE id = :id;\n" % ROWS
+SELECT = f"\\set id random(1, {ROWS})\nSELECT payload FROM bench WHERE id = :id;\n"
 INSERT = ("\\set id random(1, 9000000000000000)\n"
           "INSERT INTO bench_insert (id, payload) VALUES (:id, 'a payload of some forty characters in all');\n")
 

@@ -17,7 +17,7 @@ import subprocess
 import time
 
 from harness import pg_tool
-from peer_postgres import MeasuredServer, measured_postgres, address, cpu_seconds
+from peer_postgres import MeasuredServer, address, cpu_seconds, measured_postgres
 
 CLIENTS = 16
 SCRIPTS = ["tpcb-like", "simple-update", "select-only"]

@@ -19,7 +19,7 @@ import time
 import psycopg
 
 from harness import Postgres
-from peer_postgres import MeasuredServer, measured_postgres, cpu_seconds
+from peer_postgres import MeasuredServer, cpu_seconds, measured_postgres
 
 QUESTIONS = {
     "`ST_Contains`, counted by country": "SELECT c.id, count(*) FROM countries c JOIN places p ON ST_Contains(c.outline, p.at) GROUP BY 1",

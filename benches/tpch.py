@@ -19,7 +19,7 @@ import sysconfig
 import tempfile
 import time
 
-from columns import Duck, Client, wait_until_idle
+from columns import Client, Duck, wait_until_idle
 from peer_postgres import MeasuredServer
 
 

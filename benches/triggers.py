@@ -14,7 +14,7 @@ import statistics
 import tempfile
 import time
 
-from peer_postgres import MeasuredServer, measured_postgres, cpu_seconds, psql
+from peer_postgres import MeasuredServer, cpu_seconds, measured_postgres, psql
 from pgbench_postgres import pgbench
 
 ROWS = 100_000

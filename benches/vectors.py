@@ -29,7 +29,7 @@ from harness import cpu_seconds
 from peer_postgres import MeasuredServer
 
 sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
-from oracles.vectors import Embeddings, copy, send_vectors_as_binary  # noqa: E402
+from oracles.vectors import Embeddings, copy, send_vectors_as_binary
 
 K = 10
 EFS = [10, 14, 20, 28, 40, 56, 80, 112, 160, 224, 320, 448, 640, 1000]

@@ -15,7 +15,7 @@ import threading
 import time
 
 from pair_kinds import KINDS, objects_for
-from trials import TrialServer, Outcome, Stopped, attempt, batch_options, must, run_batches
+from trials import Outcome, Stopped, TrialServer, attempt, batch_options, must, run_batches
 
 EXCUSED_CLASSES = ("40", "42", "2B", "55")
 # A change that neither ends nor shows a wait for a lock within this time counts as waiting.

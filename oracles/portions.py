@@ -15,10 +15,10 @@ The two differ by design, and the programs allow for it:
 import os
 import random
 import subprocess
-
-from server import Process
 from datetime import date, timedelta
 from decimal import Decimal
+
+from server import Process
 
 STEPS = 30
 # MariaDB's clock at step 0, in seconds since 1970.

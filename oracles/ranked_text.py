@@ -75,8 +75,8 @@ class Analyzer:
         self.boosts = [float(boost) for boost in options.get("boosts", "1, 1").split(",")]
         self.words = (WORDS.get(self.name, WORDS["english"]) + " " + COMMON).split()
         self.has_synonyms = "synonyms" in options
+        self.normal, self.stem, self.selects = map(functools.cache, (self.normal, self.stem, self.selects))
 
-    @functools.cache
     def normal(self, word):
         word = word.replace("I", "ı") if self.name == "turkish" else word
         word = word.replace("İ", "i").lower().replace("ς", "σ")
@@ -84,7 +84,6 @@ class Analyzer:
             word = "".join(c for c in unicodedata.normalize("NFD", word) if not unicodedata.combining(c)).replace("œ", "oe")
         return word
 
-    @functools.cache
     def stem(self, token):
         token = "tv" if self.has_synonyms and token == "television" else token
         return self.stemmer.stemWord(token) if self.stemmer else token
@@ -97,7 +96,6 @@ class Analyzer:
             found = [(word[at : at + self.gram], n) for word, n in found for at in range(len(word))]
         return [(position, token, n) for position, (token, n) in enumerate(found)]
 
-    @functools.cache
     def selects(self, term, token):
         kind, text, edits = term
         if kind == "prefix":

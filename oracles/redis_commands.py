@@ -130,7 +130,7 @@ class Commands:
         ])
 
     def draw(self):
-        r, s, h, l, t, z = self.random, *("shltz")
+        r = self.random
         of, value, member, number, score = self.of, self.value, self.member, self.number, self.score
         name = r.choice([n for n in dir(self) if n.startswith("on_")])
         return getattr(self, name)(r, of, value, member, number, score)

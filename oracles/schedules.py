@@ -16,7 +16,7 @@ import random
 import sys
 import time
 from collections import Counter
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from itertools import takewhile
 from zoneinfo import ZoneInfo
 
@@ -29,7 +29,7 @@ from server import Server
 ZONES = ["Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "America/Santiago", "Asia/Kolkata", "UTC"]
 # Times in and around the hours that the clocks skip or repeat, on the days of the changes.
 TRICKY = ["30 2 * * 0", "*/30 1-2 * 3,4,9-11 0", "15,45 0-2 * 3,4,9-11 0", "30 23 * * 6", "0 0 L * *", "0 12 13 * 5"]
-START = datetime(2025, 1, 1, 0, 0, 5, tzinfo=timezone.utc)
+START = datetime(2025, 1, 1, 0, 0, 5, tzinfo=UTC)
 
 
 def random_expression(rng):
@@ -124,7 +124,7 @@ class FakeClockServer(Server):
 
     def set_clock(self, seconds):
         with open(f"{self.folder}/next", "w") as file:
-            file.write(f"{datetime.fromtimestamp(seconds, timezone.utc):%Y-%m-%d %H:%M:%S}")
+            file.write(f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M:%S}")
         os.replace(f"{self.folder}/next", f"{self.folder}/clock")
 
     def start(self, cores=None):

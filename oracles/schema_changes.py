@@ -9,7 +9,12 @@ rollbacks. Both servers must accept and refuse the same statements, with the sam
 columns and rows afterwards. What NodeDB refuses with 0A000 is counted and taken back on both. Exit status 1
 when anything differed. Needs psycopg.
 """
-import argparse, collections, random, sys, time
+import argparse
+import collections
+import random
+import sys
+import time
+
 import psycopg
 
 ap = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)

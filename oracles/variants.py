@@ -10,6 +10,7 @@ import math
 import numpy as np
 
 from answers import Counted, Exact, Ranked
+from atlas import point_text
 from model import (
     And,
     Near,
@@ -25,7 +26,6 @@ from model import (
     true_ids,
     vector_text,
 )
-from atlas import point_text
 
 EMPTY_SHARE_MAX = 0.15
 # No place may lie this near to a circle, or rounding would decide.

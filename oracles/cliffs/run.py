@@ -3,12 +3,19 @@
 
   run.py NDB [FILE] [--keep DIR]      FILE has one statement in each line (default: statements.sql). Writes are rolled back.
 """
-import argparse, os, shutil, sys, tempfile, time
-HERE = os.path.dirname(os.path.abspath(__file__))
-sys.path.insert(0, os.path.join(HERE, ".."))
+import argparse
+import os
+import shutil
+import sys
+import tempfile
+import time
+
 import psycopg
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
 from everyday import load, start_ndb, start_postgres
 
+HERE = os.path.dirname(os.path.abspath(__file__))
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("ndb"); parser.add_argument("file", nargs="?", default=HERE + "/statements.sql"); parser.add_argument("--keep")
 args = parser.parse_args()

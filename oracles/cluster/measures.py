@@ -14,7 +14,6 @@ import time
 
 import psycopg
 
-
 from .clients import FOLLOWER_READS
 from .workloads import compare, outcome
 

@@ -5,9 +5,8 @@ import os
 import re
 import shutil
 import subprocess
-
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Callable
 
 from . import attacks, consumers, embeddings, escalations, firings, graphs, queries, replicas, topics, versions, writes
 from .connection import GUEST, OWNER, SUPERUSER, Difference

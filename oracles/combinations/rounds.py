@@ -4,8 +4,7 @@ import re
 import shutil
 from collections import Counter
 
-from . import firings
-from . import consumers
+from . import consumers, firings
 from .attacks import keep_secret
 from .checks import CHECKS, Fingerprint
 from .connection import ANY_ROLE, GUEST, OWNER, Answer, Difference, literal, quote

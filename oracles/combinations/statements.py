@@ -1,7 +1,7 @@
 """The table of statements that rounds are made of."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Callable
 
 from . import definitions, objects, queries, triggers, writes
 from .connection import GUEST, OWNER

@@ -1,10 +1,15 @@
 #!/usr/bin/env python3
 """compare.py PG.jsonl OURS.jsonl [N]: passes among the tests that PostgreSQL passed, and the N commonest causes."""
-import collections, json, re, sys
+import collections
+import json
+import re
+import sys
+
+
 def load(f):
     o = {}
-    for l in open(f):
-        d = json.loads(l); k = re.sub(r'_postgresql\+\w+', '', d['id'])
+    for line in open(f):
+        d = json.loads(line); k = re.sub(r'_postgresql\+\w+', '', d['id'])
         if k not in o or o[k]['outcome'] == 'passed': o[k] = d
     return o
 A, B = load(sys.argv[1]), load(sys.argv[2]); M = [k for k in A if A[k]['outcome'] == 'passed']

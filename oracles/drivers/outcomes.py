@@ -1,5 +1,9 @@
 """pytest plug-in (-p outcomes): one JSON line a test into $OUTCOMES, with the SQLSTATE and the statement where there is one."""
-import json, os, pytest
+import json
+import os
+
+import pytest
+
 out = open(os.environ['OUTCOMES'], 'w')
 
 

@@ -1,5 +1,7 @@
 """What the scripts share: a server of their own, statements, and a list of what was wrong. NDB names the binary."""
-import os, sys
+import os
+import sys
+
 import psycopg
 
 sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))

@@ -1,7 +1,14 @@
 #!/usr/bin/env python3
 """Compares two records of record.py: compare.py PGDIR NDBDIR OUT.json. A statement counts where PostgreSQL succeeds.
 A difference on an object that an earlier difference has touched is a follow-up and is charged to that first cause (a heuristic by names)."""
-import collections, glob, json, os, pickle, re, sys
+import collections
+import glob
+import json
+import os
+import pickle
+import re
+import sys
+
 C = collections.Counter
 def near(x, y):
     if x == y: return True

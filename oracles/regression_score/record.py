@@ -8,7 +8,17 @@ Without --full, COPY and commands of psql are left out. With --full the shared t
 (tenk1, onek, int4_tbl ...) and COPY data are loaded too, and a refusal inside a transaction is undone by a savepoint.
 Each file gets a new database (PostgreSQL) or a new server (NodeDB). Hangs are cut after --hang seconds.
 """
-import argparse, os, pickle, re, select, shutil, sys, tempfile, threading, time
+import argparse
+import os
+import pickle
+import re
+import select
+import shutil
+import sys
+import tempfile
+import threading
+import time
+
 import psycopg
 from psycopg import pq
 
@@ -49,7 +59,7 @@ class Hang(Exception): pass
 
 
 def play(c, s, data=None):
-    g, end, last, out = c.pgconn, time.time() + a.hang, None, []
+    g, end, last = c.pgconn, time.time() + a.hang, None
     def flush():
         while g.flush(): select.select([], [g.socket], [], 1)
     def wait():

@@ -5,10 +5,10 @@ import decimal
 import sys
 from typing import Any
 
+from schema import Database, NotesInsert
+
 import nodedb
 from nodedb.typed import JSON_NULL, ge, lt
-
-from schema import Database, NotesInsert
 
 
 def misuse(db: Database) -> None:
