@@ -23,6 +23,9 @@ use crate::wire::{self, GREETING_BYTES_MAX, Hello, Purpose, Request, Response, w
 
 /// How long a request waits for a leader.
 const PATIENCE: Duration = Duration::from_secs(15);
+/// How long a transfer of the leadership may take, and after how long it is requested again.
+const TRANSFER_MAX: Duration = Duration::from_secs(30);
+const TRANSFER_AGAIN: Duration = Duration::from_secs(4);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Whether a data directory belongs to a cluster.
@@ -281,13 +284,19 @@ pub fn transfer(data_dir: &Path, to: Option<NodeId>) -> Result<NodeId> {
     };
     let (before, began) = (leader()?, Instant::now());
     ask(data_dir, &Request::Transfer(to))?;
-    while began.elapsed() < PATIENCE {
+    let (mut asked, mut refusal) = (Instant::now(), None);
+    while began.elapsed() < TRANSFER_MAX {
         match leader()? {
             Some(now) if Some(now) == to || to.is_none() && Some(now) != before => return Ok(now),
+            // A transfer only starts an election. If the successor is slow, another node wins it.
+            Some(_) if asked.elapsed() >= TRANSFER_AGAIN => {
+                refusal = ask(data_dir, &Request::Transfer(to)).err();
+                asked = Instant::now();
+            }
             // reason: an election takes a while.
             _ => std::thread::sleep(PAUSE),
         }
     }
     let message = "leadership was not transferred";
-    Err(Failure::new(SqlState::CannotConnectNow, message))
+    Err(refusal.unwrap_or_else(|| Failure::new(SqlState::CannotConnectNow, message)))
 }
