@@ -25,7 +25,8 @@ use sqlparser::tokenizer::Span;
 
 use super::name::Scope;
 use super::select::sort_key;
-use super::{Binder, Clause, type_of};
+use super::state::{Clause, Nesting};
+use super::{Binder, type_of};
 
 /// The aggregate calls that the binder has found in a query so far. Each has its own column.
 #[derive(Default, Clone)]
@@ -33,14 +34,6 @@ pub(super) struct Grouping {
     pub calls: Vec<(ColumnId, AggregateCall)>,
     /// The `GROUPING()` calls found so far. Each has a placeholder column and the call's arguments.
     pub asked: Vec<(ColumnId, Vec<Expr>)>,
-}
-
-/// An outer query that encloses the query being bound.
-pub(super) struct Around {
-    /// The number of scopes that the outer query can see. The last of them is its own.
-    pub scopes: usize,
-    /// The outer query's aggregate calls. `None` if it cannot have aggregates at this point.
-    pub grouping: Option<Grouping>,
 }
 
 /// The keys of a GROUP BY.
@@ -279,7 +272,7 @@ impl Binder<'_> {
     /// `GROUPING(keys)`: a bit per key, set where the row's grouping set leaves the key out.
     pub(super) fn grouping_call(&mut self, call: &ast::Function) -> Result<Expr> {
         let span = call.name.span();
-        let Some(grouping) = self.grouping.take() else {
+        let Some(grouping) = self.levels.current.grouping.take() else {
             let failure = Failure::new(
                 SqlState::GroupingError,
                 "grouping operations are not allowed here",
@@ -289,7 +282,7 @@ impl Binder<'_> {
         let arguments = self
             .plain_arguments(call)
             .and_then(|list| list.into_iter().map(|e| self.typed(e)).collect());
-        self.grouping = Some(grouping);
+        self.levels.current.grouping = Some(grouping);
         let arguments: Vec<Expr> = arguments?;
         if arguments.len() > GROUPING_ARGUMENTS_MAX {
             let failure = Failure::new(
@@ -303,7 +296,11 @@ impl Binder<'_> {
             return Err(self.at(failure, span));
         }
         let id = self.column_id();
-        let grouping = self.grouping.get_or_insert_with(Grouping::default);
+        let grouping = self
+            .levels
+            .current
+            .grouping
+            .get_or_insert_with(Grouping::default);
         grouping.asked.push((id, arguments));
         Ok(Expr::column(id, DataType::Int4))
     }
@@ -321,13 +318,11 @@ impl Binder<'_> {
         span: Span,
         bind: impl FnOnce(&mut Self) -> Result<AggregateCall>,
     ) -> Result<Expr> {
-        let grouping = self.grouping.take();
-        let windows = self.windows.take();
-        let around = std::mem::replace(&mut self.clause, Clause::Aggregate);
+        self.levels.push(Nesting::Operand);
+        let around = std::mem::replace(&mut self.levels.current.clause, Clause::Aggregate);
         let bound = bind(self);
-        self.clause = around;
-        self.windows = windows;
-        self.grouping = grouping;
+        self.levels.current.clause = around;
+        self.levels.pop();
         let mut bound = bound.map_err(|f| self.at(f, span))?;
         if let (AggregateKind::Shapes(_), [array]) = (bound.kind, &bound.arguments[..])
             && plain(array.data_type()) == GEOMETRIES
@@ -345,18 +340,21 @@ impl Binder<'_> {
             .first()
             .is_some_and(super::collation::is_key);
         if let (AggregateKind::ArrayAgg, [value]) = (&bound.kind, &bound.arguments[..])
-            && self.shown_as(value) == Some(CatalogType::Oid)
+            && self.statement.columns.shown_as(value) == Some(CatalogType::Oid)
         {
-            self.catalog_types.insert(id, CatalogType::Oids);
+            self.statement
+                .columns
+                .catalog_types
+                .insert(id, CatalogType::Oids);
         }
         let owner = self.outer_owner(bound.expressions());
         let outer = owner.is_some();
         let grouping = match owner {
             Some(owner) => self.grouping_around(owner, &mut bound)?,
-            None => self.grouping.as_mut(),
+            None => self.levels.current.grouping.as_mut(),
         };
         let Some(grouping) = grouping else {
-            let message = match self.clause {
+            let message = match self.levels.current.clause {
                 _ if outer => "aggregate functions are not allowed here".to_owned(),
                 Clause::Aggregate => "aggregate function calls cannot be nested".to_owned(),
                 Clause::Named(name) => format!("aggregate functions are not allowed in {name}"),
@@ -497,11 +495,9 @@ impl Binder<'_> {
 
     /// Binds the condition of FILTER, in which neither aggregates nor window functions are allowed.
     fn aggregate_filter(&mut self, e: &ast::Expr) -> Result<Expr> {
-        let grouping = self.grouping.take();
-        let windows = self.windows.take();
+        self.levels.push(Nesting::Operand);
         let bound = self.clause_condition(e, "FILTER", "FILTER");
-        self.windows = windows;
-        self.grouping = grouping;
+        self.levels.pop();
         bound
     }
 
@@ -681,7 +677,11 @@ impl Binder<'_> {
     }
 
     fn depends_on_key(&self, id: ColumnId, grouped: &[ColumnId]) -> bool {
-        let relations = self.scopes.last().map_or(&[][..], |s| &s.relations[..]);
+        let relations = self
+            .levels
+            .scopes
+            .last()
+            .map_or(&[][..], |s| &s.relations[..]);
         let scan: Option<&Scan> = relations
             .iter()
             .find(|r| r.columns.iter().any(|c| c.id == id))
@@ -697,7 +697,11 @@ impl Binder<'_> {
 
     /// Columns of this query that subqueries in an expression refer to, except known ones.
     fn used_by_subqueries(&self, e: &Expr, known: &[ColumnId]) -> Vec<(ColumnId, DataType)> {
-        let relations = self.scopes.last().map_or(&[][..], |s| &s.relations[..]);
+        let relations = self
+            .levels
+            .scopes
+            .last()
+            .map_or(&[][..], |s| &s.relations[..]);
         let own = |id: &ColumnId| {
             relations
                 .iter()
@@ -714,7 +718,11 @@ impl Binder<'_> {
     }
 
     fn not_grouped(&self, id: ColumnId, in_subquery: bool) -> Failure {
-        let relations = self.scopes.last().map_or(&[][..], |s| &s.relations[..]);
+        let relations = self
+            .levels
+            .scopes
+            .last()
+            .map_or(&[][..], |s| &s.relations[..]);
         let name = relations
             .iter()
             .flat_map(|r| r.columns.iter().map(move |c| (r, c)))

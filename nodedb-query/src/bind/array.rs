@@ -138,7 +138,7 @@ impl Binder<'_> {
     /// is converted to an array of integers whose subscripts start at 0.
     pub(super) fn array_operand(&mut self, e: &ast::Expr) -> Result<(Expr, i32)> {
         let bound = self.expr(e)?;
-        if self.shown_as(&bound) == Some(CatalogType::Name) {
+        if self.statement.columns.shown_as(&bound) == Some(CatalogType::Name) {
             // A name is an array of its characters.
             let characters = self.call(
                 "string_to_array",
@@ -147,7 +147,7 @@ impl Binder<'_> {
             )?;
             return Ok((characters, 0));
         }
-        let Some(CatalogType::Numbers(element)) = self.shown_as(&bound) else {
+        let Some(CatalogType::Numbers(element)) = self.statement.columns.shown_as(&bound) else {
             let first = i32::from(!self.starts_at_zero(&bound));
             return Ok((bound, first));
         };

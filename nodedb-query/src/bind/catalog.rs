@@ -28,7 +28,7 @@ impl Binder<'_> {
         arguments: &[&ast::Expr],
     ) -> Result<Option<Expr>> {
         let call = self.looked_up(name, arguments)?;
-        self.definition.has_passing_constants |= call.is_some();
+        self.statement.has_passing_constants |= call.is_some();
         Ok(call)
     }
 
@@ -109,7 +109,7 @@ impl Binder<'_> {
             [name, missing_ok] => (self.expr(name)?, self.expr(missing_ok)?),
             _ => return Err(undefined("current_setting", &[])),
         };
-        self.reads_catalog = true;
+        self.statement.reads_catalog = true;
         let settings = self.context.catalog.settings().into_iter();
         let pairs =
             settings.flat_map(|setting| [setting.name.into_owned(), setting.value.into_owned()]);
@@ -122,7 +122,7 @@ impl Binder<'_> {
 
     /// Whether the session runs on a follower.
     fn is_in_recovery(&mut self) -> Expr {
-        self.reads_catalog = true;
+        self.statement.reads_catalog = true;
         let mut settings = self.context.catalog.settings().into_iter();
         Expr::bool(
             settings.any(|setting| setting.name == "in_hot_standby" && setting.value == "on"),
@@ -151,7 +151,7 @@ impl Binder<'_> {
         let Kernel::Access(_) = function.kernel else {
             return None;
         };
-        self.reads_catalog = true;
+        self.statement.reads_catalog = true;
         Some(Arc::new(Box::new(self.context.lookup())))
     }
 
@@ -162,10 +162,10 @@ impl Binder<'_> {
     pub(super) fn relation_oid(&mut self, text: &str, position: u32) -> Result<i64> {
         let (oid, name) = self.named_relation(text, position)?;
         let is_in_routine = self
-            .resolver
-            .as_ref()
+            .definition
+            .resolver()
             .is_some_and(|own| own.qualifies_public);
-        if let Some(name) = name.filter(|_| self.definition.is_view || is_in_routine) {
+        if let Some(name) = name.filter(|_| self.definition.is_view() || is_in_routine) {
             self.depend_on(name);
         }
         Ok(oid)
@@ -185,12 +185,13 @@ impl Binder<'_> {
             self.check_schema(schema.as_deref())?;
             let oid_of = |name: &RelationName| tables::relation_oid(&self.context.catalog, name);
             let exists = |name: &RelationName| oid_of(name).is_some();
-            let mut wanted = tables::find_relation(&self.path, schema.as_deref(), &name, exists);
+            let mut wanted =
+                tables::find_relation(&self.source.path, schema.as_deref(), &name, exists);
             if schema.is_none() && !exists(&wanted) {
                 wanted = RelationName::new(PG_CATALOG, name);
             }
             let own = [PUBLIC, PG_CATALOG].contains(&wanted.schema());
-            if self.definition.is_view && schema.is_none() && !own {
+            if self.definition.is_view() && schema.is_none() && !own {
                 return Err(Failure::unsupported(
                     "an unqualified name in a string literal of a view",
                 )
@@ -210,8 +211,14 @@ impl Binder<'_> {
     /// does not name.
     fn schemas(&self, implicit: bool) -> Vec<String> {
         let known = tables::namespace_names(&self.context.catalog);
-        let own = self.path.temporary.as_deref();
-        let is_named = |wanted: &str| self.path.schemas.iter().any(|name| **name == *wanted);
+        let own = self.source.path.temporary.as_deref();
+        let is_named = |wanted: &str| {
+            self.source
+                .path
+                .schemas
+                .iter()
+                .any(|name| **name == *wanted)
+        };
         let mut schemas: Vec<String> = Vec::new();
         if implicit {
             schemas.extend(own.filter(|_| !is_named(OWN_TEMPORARY)).map(str::to_owned));
@@ -219,7 +226,7 @@ impl Binder<'_> {
                 schemas.push(PG_CATALOG.to_owned());
             }
         }
-        for name in &self.path.schemas {
+        for name in &self.source.path.schemas {
             let found = match &**name {
                 OWN_TEMPORARY => own,
                 name => known.iter().any(|(_, known)| known == name).then_some(name),
@@ -233,7 +240,7 @@ impl Binder<'_> {
 
     /// The first schema of the search path that exists.
     pub(super) fn current_schema(&mut self) -> Expr {
-        self.definition.has_passing_constants = true;
+        self.statement.has_passing_constants = true;
         let first = self.schemas(false).into_iter().next();
         Expr::Constant(first.map_or(Value::Null, Value::Text), TEXT)
     }

@@ -71,7 +71,7 @@ impl Binder<'_> {
             return Err(Failure::new(SqlState::WrongObjectType, message)
                 .with_hint("A sparse array has only the written cells. Read it like a table."));
         }
-        self.names_all(&table.columns);
+        self.statement.permissions.names_all(&table.columns);
         let (mut grid, mut inside, mut same) = (None, Vec::new(), Vec::new());
         let (mut values, mut order) = (Vec::new(), Vec::new());
         for (at, dimension) in shape.dimensions.iter().enumerate() {
@@ -103,9 +103,9 @@ impl Binder<'_> {
             });
         }
         // Names in the array's definition are not part of the text that is bound.
-        let resolutions = self.resolutions.take();
+        let resolutions = self.definition.take_resolutions();
         self.unresolved(|binder| binder.fill_attributes(&scan, &table, &mut values))?;
-        self.resolutions = resolutions;
+        self.definition.restore_resolutions(resolutions);
         let slice = Rel::Filter {
             input: Box::new(stored),
             predicate: Expr::all(inside),

@@ -66,18 +66,19 @@ impl Binder<'_> {
         let bound = self.typed(e)?;
         let of = bound.data_type();
         let name = checked_collation(name, of)?.unwrap_or(DEFAULT.to_owned());
-        if is_by_code_point(&name) && !self.rows.has_collations {
+        if is_by_code_point(&name) && !self.statement.rows.has_collations {
             return Ok(bound);
         }
-        self.rows.has_collations = true;
+        self.statement.rows.has_collations = true;
         Ok(with_name(&COLLATE, bound, &name, of))
     }
 
     /// Notes the collation that a column of a table was declared with.
     pub(super) fn declare_collation(&mut self, id: ColumnId, name: Option<&String>) {
         if let Some(name) = name {
-            self.rows.has_collations = true;
-            self.rows
+            self.statement.rows.has_collations = true;
+            self.statement
+                .rows
                 .collations
                 .insert(id, Collation::Implicit(name.clone()));
         }
@@ -95,7 +96,10 @@ impl Binder<'_> {
             Some(Collation::Explicit(name)) => Some(Collation::Implicit(name)),
             other => other,
         };
-        self.rows.collations.extend(found.map(|found| (id, found)));
+        self.statement
+            .rows
+            .collations
+            .extend(found.map(|found| (id, found)));
     }
 
     /// Records the collation of the new column `id`, derived from the two columns whose values it holds.
@@ -107,7 +111,9 @@ impl Binder<'_> {
         &self,
         all: impl IntoIterator<Item = &'e Expr>,
     ) -> Option<Collation> {
-        let all = all.into_iter().take_while(|_| self.rows.has_collations);
+        let all = all
+            .into_iter()
+            .take_while(|_| self.statement.rows.has_collations);
         all.filter_map(|e| self.collation_of(e))
             .reduce(Collation::with)
     }
@@ -131,12 +137,17 @@ impl Binder<'_> {
                 arguments,
                 ..
             } if function.name == TEXT_OF_KEY.name => match &arguments[0] {
-                Expr::Column { id, .. } => self.rows.collations.get(id).cloned(),
+                Expr::Column { id, .. } => self.statement.rows.collations.get(id).cloned(),
                 computed => self.common_collation(computed.children()),
             },
             _ if !is_collatable(e.data_type().element_or_self()) => None,
-            Expr::Column { id, .. } => self.rows.collations.get(id).cloned(),
-            Expr::Subquery(query) => self.rows.collations.get(&query.columns.first()?.0).cloned(),
+            Expr::Column { id, .. } => self.statement.rows.collations.get(id).cloned(),
+            Expr::Subquery(query) => self
+                .statement
+                .rows
+                .collations
+                .get(&query.columns.first()?.0)
+                .cloned(),
             _ => self.common_collation(e.children()),
         }
     }

@@ -33,7 +33,7 @@ pub fn check_definitions(
     context: &BindContext<'_>,
 ) -> Result<()> {
     let mut binder = Binder::new(context, &[]);
-    binder.defines = true;
+    binder.definition.begin().is_row_expression = true;
     for target in 0..collection.columns.len() {
         let default = binder.default_of(collection, target)?;
         if default.has_subquery() {
@@ -43,7 +43,7 @@ pub fn check_definitions(
     let (_, relation) = binder.collection(collection.clone(), None)?;
     binder.checks_of(collection, &relation)?;
     check_generated(collection, before, context)?;
-    match binder.parameters.is_empty() {
+    match binder.statement.parameters.types.is_empty() {
         true => Ok(()),
         false => Err(Failure::new(
             SqlState::UndefinedParameter,
@@ -76,16 +76,16 @@ pub fn policy_condition(
     for qualifies_from in [Some(2), None] {
         let mut binder = Binder::new(context, &[]);
         let (scan, _) = binder.scan_of(collection)?;
-        binder.reads.clear();
-        binder.resolver = Some(Resolver::qualifying(qualifies_from));
+        binder.source.reads.clear();
+        binder.definition.begin().resolver = Some(Resolver::qualifying(qualifies_from));
         let bound = binder.new_policy(collection, &scan.columns, written)?;
         let is_temporary = |(name, _): &(RelationName, usize)| name.is_temporary();
-        if !collection.name.is_temporary() && binder.reads.iter().any(is_temporary) {
+        if !collection.name.is_temporary() && binder.source.reads.iter().any(is_temporary) {
             return Err(Failure::unsupported(
                 "a temporary table in a policy of a permanent table",
             ));
         }
-        if !binder.parameters.is_empty() {
+        if !binder.statement.parameters.types.is_empty() {
             return Err(Failure::new(
                 SqlState::UndefinedParameter,
                 "there is no parameter $1",
@@ -97,14 +97,16 @@ pub fn policy_condition(
             ));
         }
         let condition = Condition {
-            text: binder.resolver.unwrap_or_default().edits.text(written),
-            reads: binder.reads,
+            text: binder.definition.take_edits().text(written),
+            reads: binder.source.reads,
         };
         let mut binder = Binder::recording(context);
         let (scan, _) = binder.scan_of(collection)?;
-        binder.resolver = Some(Resolver::qualifying(qualifies_from));
+        binder.definition.begin().resolver = Some(Resolver::qualifying(qualifies_from));
         binder.new_policy(collection, &scan.columns, written)?;
-        if policy_resolutions(collection, &condition, context).ok() == binder.resolutions {
+        if policy_resolutions(collection, &condition, context).ok()
+            == binder.definition.take_resolutions()
+        {
             return Ok(condition);
         }
     }
@@ -210,24 +212,6 @@ pub fn type_over(
     Ok(binder.resolve_unknown(bound)?.data_type())
 }
 
-/// Flags that describe the kind of definition that is being bound, if any.
-#[derive(Default)]
-pub(super) struct Mode {
-    /// Whether the query being bound will be stored as the definition of a view.
-    pub is_view: bool,
-    /// Whether the text being bound is the condition of a new trigger.
-    pub is_trigger_condition: bool,
-    /// Whether the definition is stored, so that its literals must mean the same in every session.
-    pub is_stored: bool,
-    /// Whether the text being bound is the stored definition of an existing view or policy. Its literals were checked when
-    /// it was created.
-    pub is_existing: bool,
-    /// Whether the expression must use the default formats instead of the session's, because its value is stored.
-    pub has_default_formats: bool,
-    /// Whether the binder has produced a constant that comes from the session or the catalog, such as a setting.
-    pub has_passing_constants: bool,
-}
-
 /// Refuses generated columns that depend on anything but the row's own values. Columns that are unchanged from `before` are
 /// not checked again.
 pub(super) fn check_generated(
@@ -252,11 +236,11 @@ pub(super) fn check_generated(
             text: context.text,
         };
         let mut binder = Binder::new(&context, &[]);
-        binder.defines = true;
+        binder.definition.begin().is_row_expression = true;
         let (scan, relation) = binder.scan_of(collection)?;
         let mut generated = Vec::new();
         for (at, column) in collection.columns.iter().enumerate() {
-            binder.definition.has_passing_constants = false;
+            binder.statement.has_passing_constants = false;
             let Some(e) = binder.generated_at(collection, &relation, at)? else {
                 continue;
             };
@@ -265,7 +249,7 @@ pub(super) fn check_generated(
             if before.is_some_and(|before| involved.all(|own| has_same(before, own))) {
                 continue;
             }
-            if binder.definition.has_passing_constants {
+            if binder.statement.has_passing_constants {
                 return Err(not_immutable(column));
             }
             generated.push((at, e));
@@ -373,7 +357,7 @@ impl Binder<'_> {
         let Some(text) = given.filter(|_| !column.is_generated) else {
             return Ok(Expr::Constant(Value::Null, column.data_type));
         };
-        if let Some(known) = self.defaults.get(&(collection.id, target)) {
+        if let Some(known) = self.statement.defaults.get(&(collection.id, target)) {
             return Ok(known.clone());
         }
         let bound = self.unresolved(|binder| {
@@ -381,19 +365,19 @@ impl Binder<'_> {
             binder.assigned(collection, target, bound)
         })?;
         let place = (collection.id, target);
-        self.defaults.insert(place, bound.clone());
+        self.statement.defaults.insert(place, bound.clone());
         Ok(bound)
     }
 
     /// Parses and binds the stored default of a column or a domain, without casting it to the target type.
     pub(super) fn stored_default(&mut self, text: &str) -> Result<Expr> {
         let written = parse::expression(text)?;
-        self.scopes.push(Scope::default());
+        self.levels.scopes.push(Scope::default());
         // It is kept with names that do not depend on who reads them.
-        let path = std::mem::take(&mut self.path);
+        let path = std::mem::take(&mut self.source.path);
         let bound = self.without_variables(|binder| binder.expr(&written));
-        self.path = path;
-        self.scopes.pop();
+        self.source.path = path;
+        self.levels.scopes.pop();
         // No column is in scope, so each reference to one is a name that does not exist.
         bound.map_err(|failure| match failure.code() {
             SqlState::UndefinedColumn => {
@@ -431,9 +415,9 @@ impl Binder<'_> {
         relation: &NamedRelation,
         written: &ast::Expr,
     ) -> Result<Expr> {
-        self.scopes.push(own_scope(collection, relation));
+        self.levels.scopes.push(own_scope(collection, relation));
         let bound = self.of_row(false, |b| b.defining(relation, |b| b.expr(written)));
-        self.scopes.pop();
+        self.levels.scopes.pop();
         bound
     }
 
@@ -504,13 +488,13 @@ impl Binder<'_> {
         let mut conditions = Vec::with_capacity(collection.checks.len());
         for check in &collection.checks {
             let written = parse::expression(&check.condition)?;
-            self.scopes.push(own_scope(collection, relation));
+            self.levels.scopes.push(own_scope(collection, relation));
             let bound = self.defining(relation, |binder| {
                 binder.of_row(false, |b| {
                     b.clause_condition(&written, "CHECK", "check constraints")
                 })
             });
-            self.scopes.pop();
+            self.levels.scopes.pop();
             let bound = bound?;
             if bound.has_subquery() {
                 return Err(Failure::unsupported("a subquery in a check constraint"));

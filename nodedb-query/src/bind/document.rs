@@ -142,7 +142,7 @@ impl Binder<'_> {
         let qualifier = |at: usize| fold_case(&written[at]);
         let is_named = |r: &&NamedRelation| parts.len() > 1 && r.is_called(None, &qualifier(0));
         let is_elsewhere = || {
-            let mut relations = self.scopes.iter().flat_map(|scope| &scope.relations);
+            let mut relations = self.levels.scopes.iter().flat_map(|scope| &scope.relations);
             relations.any(|r| is_named(&r))
         };
         let has_schema =
@@ -169,7 +169,7 @@ impl Binder<'_> {
         let Some(found) = found else {
             return Ok(None);
         };
-        self.names(found.column);
+        self.statement.permissions.names(found.column);
         self.record_column(depth, found.column, found.steps.first());
         self.note_column(written, qualifiers, depth, found.column);
         let of = Expr::Column {
@@ -188,7 +188,7 @@ impl Binder<'_> {
         let is_null = |e: &Expr| e.constant().is_some_and(Value::is_null);
         match e {
             Expr::Call { function, .. } => function.name == FIELD,
-            Expr::Column { id, .. } => self.fields.contains(id),
+            Expr::Column { id, .. } => self.statement.columns.fields.contains(id),
             Expr::Coalesce(items, DataType::Jsonb) => items.iter().all(|e| self.is_field(e)),
             Expr::Case {
                 branches,
@@ -206,7 +206,7 @@ impl Binder<'_> {
     /// Records that a query's output column holds a document field, if `is_field` is true.
     pub(super) fn note_field(&mut self, column: ColumnId, is_field: bool) {
         if is_field {
-            self.fields.insert(column);
+            self.statement.columns.fields.insert(column);
         }
     }
 
@@ -332,11 +332,15 @@ impl Binder<'_> {
     /// A parameter without a type, as text.
     fn open_parameter(&mut self, e: &Expr) -> Result<Option<Expr>> {
         match e {
-            Expr::Unknown(Unknown::Parameter(at)) if self.parameters[*at].is_none() => {
-                self.open_parameters.insert(*at);
+            Expr::Unknown(Unknown::Parameter(at))
+                if self.statement.parameters.types[*at].is_none() =>
+            {
+                self.statement.parameters.open.insert(*at);
                 self.coerce(e.clone(), TEXT).map(Some)
             }
-            Expr::Parameter(at, _) if self.open_parameters.contains(at) => Ok(Some(e.clone())),
+            Expr::Parameter(at, _) if self.statement.parameters.open.contains(at) => {
+                Ok(Some(e.clone()))
+            }
             _ => Ok(None),
         }
     }

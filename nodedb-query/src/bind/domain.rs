@@ -24,7 +24,7 @@ use crate::context::BindContext;
 pub fn check_domain(name: &str, domain: &Domain, context: &BindContext<'_>) -> Result<()> {
     let mut binder = Binder::new(context, &[]);
     let of = domain.base.data_type;
-    binder.defines = true;
+    binder.definition.begin().is_row_expression = true;
     for check in &domain.checks {
         let id = binder.column_id();
         let bound = binder.domain_condition(&check.condition, id, of)?;
@@ -50,7 +50,7 @@ pub fn check_domain(name: &str, domain: &Domain, context: &BindContext<'_>) -> R
             return Err(Failure::unsupported("a subquery in a DEFAULT expression"));
         }
     }
-    match binder.parameters.is_empty() {
+    match binder.statement.parameters.types.is_empty() {
         true => Ok(()),
         false => Err(Failure::new(
             SqlState::UndefinedParameter,
@@ -100,18 +100,18 @@ impl Binder<'_> {
             )?],
             merged: Vec::new(),
         };
-        let path = std::mem::take(&mut self.path);
+        let path = std::mem::take(&mut self.source.path);
         let bound = self.seeing(0, |binder| {
-            binder.scopes.push(scope);
+            binder.levels.scopes.push(scope);
             let bound = binder.without_sets(|binder| {
                 binder.of_row(false, |binder| {
                     binder.clause_condition(&written, "CHECK", "check constraints")
                 })
             });
-            binder.scopes.pop();
+            binder.levels.scopes.pop();
             bound
         });
-        self.path = path;
+        self.source.path = path;
         bound
     }
 
@@ -131,7 +131,7 @@ impl Binder<'_> {
             .unwrap_or_default();
         let mut arguments = vec![self.copy(&value)?, text(&name), Expr::bool(not_null)];
         // What the constraints name is no part of a view that casts to the domain.
-        let resolutions = self.resolutions.take();
+        let resolutions = self.definition.take_resolutions();
         for check in domains().flat_map(|domain| &domain.checks) {
             let bind = |binder: &mut Self| binder.domain_condition(&check.condition, id, data_type);
             let condition = self.nested(|binder| binder.unresolved(bind))?;
@@ -144,7 +144,7 @@ impl Binder<'_> {
             let condition = condition.replace(&|part| is_value(part).then(|| value.clone()));
             arguments.extend([self.copy(&condition)?, text(&check.name)]);
         }
-        self.resolutions = resolutions;
+        self.definition.restore_resolutions(resolutions);
         Ok(with_shared(
             shared,
             call(&DOMAIN_CHECK, arguments, data_type),

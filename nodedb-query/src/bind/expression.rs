@@ -11,7 +11,8 @@ use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 
 use super::row::{is_row_call, row_of};
 use super::start::Start;
-use super::{Binder, Clause, common_type_of, type_of};
+use super::state::Clause;
+use super::{Binder, common_type_of, type_of};
 
 impl Binder<'_> {
     /// Binds an expression that must be boolean. `what` names the construct in the error message.
@@ -40,9 +41,9 @@ impl Binder<'_> {
         what: &str,
         clause: &'static str,
     ) -> Result<Expr> {
-        let around = std::mem::replace(&mut self.clause, Clause::Named(clause));
+        let around = std::mem::replace(&mut self.levels.current.clause, Clause::Named(clause));
         let bound = self.condition(e, what);
-        self.clause = around;
+        self.levels.current.clause = around;
         bound
     }
 
@@ -292,7 +293,7 @@ impl Binder<'_> {
             ast::Value::HexStringLiteral(digits) => bits('x', digits),
             other => {
                 let text = string_value(other)?;
-                if let Some(resolver) = &mut self.resolver {
+                if let Some(resolver) = self.definition.resolver_mut() {
                     resolver.note_literal(&text, position, value.span);
                 }
                 Ok(Expr::Unknown(Unknown::Text(text, position)))
@@ -314,10 +315,10 @@ impl Binder<'_> {
                     format!("there is no parameter {name}"),
                 )
             })?;
-        if self.parameters.len() < number {
-            self.parameters.resize(number, None);
+        if self.statement.parameters.types.len() < number {
+            self.statement.parameters.types.resize(number, None);
         }
-        Ok(match self.parameters[number - 1] {
+        Ok(match self.statement.parameters.types[number - 1] {
             Some(data_type) => Expr::Parameter(number - 1, data_type),
             None => Expr::Unknown(Unknown::Parameter(number - 1)),
         })

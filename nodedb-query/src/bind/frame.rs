@@ -10,7 +10,8 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 
-use super::{Binder, Clause};
+use super::Binder;
+use super::state::Clause;
 
 /// The rows that a window's frame leaves out.
 pub(super) fn exclusion(window: &ast::WindowSpec) -> Exclude {
@@ -138,11 +139,11 @@ impl Binder<'_> {
         along: Option<(DataType, DataType)>,
     ) -> Result<Expr> {
         let (clause, place) = clause_of(units);
-        let grouping = self.grouping.take();
-        let around = std::mem::replace(&mut self.clause, Clause::Named(place));
+        let grouping = self.levels.current.grouping.take();
+        let around = std::mem::replace(&mut self.levels.current.clause, Clause::Named(place));
         let bound = self.expr(e);
-        self.clause = around;
-        self.grouping = grouping;
+        self.levels.current.clause = around;
+        self.levels.current.grouping = grouping;
         let bound = bound?;
         if self.names_own_column(&bound) {
             let failure = Failure::new(
@@ -184,7 +185,11 @@ impl Binder<'_> {
     }
 
     fn names_own_column(&self, e: &Expr) -> bool {
-        let relations = self.scopes.last().map_or(&[][..], |s| &s.relations[..]);
+        let relations = self
+            .levels
+            .scopes
+            .last()
+            .map_or(&[][..], |s| &s.relations[..]);
         let is_own = |id: &ColumnId| {
             let mut columns = relations.iter().flat_map(|r| &r.columns);
             columns.any(|c| c.id == *id)

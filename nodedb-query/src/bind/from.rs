@@ -15,6 +15,7 @@ use sqlparser::ast;
 
 use super::Binder;
 use super::name::{MergedColumn, NamedColumn, NamedRelation, Scope, fold_case};
+use super::state::Nesting;
 
 /// A common table expression (CTE). It is bound again at each reference.
 #[derive(Clone)]
@@ -46,9 +47,12 @@ pub(super) enum CteBody {
 impl Binder<'_> {
     /// Binds a FROM list; its columns come into the innermost scope.
     pub(super) fn from(&mut self, items: &[ast::TableWithJoins]) -> Result<Option<Rel>> {
-        let around = std::mem::replace(&mut self.from_start, self.scopes.len().saturating_sub(1));
+        let around = std::mem::replace(
+            &mut self.levels.from_start,
+            self.levels.scopes.len().saturating_sub(1),
+        );
         let bound = self.items_in_from(items);
-        self.from_start = around;
+        self.levels.from_start = around;
         bound
     }
 
@@ -71,7 +75,7 @@ impl Binder<'_> {
     }
 
     fn extend_scope(&mut self, scope: Scope) -> Result<()> {
-        let current = match self.scopes.last_mut() {
+        let current = match self.levels.scopes.last_mut() {
             Some(current) => current,
             None => return Err(Failure::internal("FROM outside of a query")),
         };
@@ -111,9 +115,9 @@ impl Binder<'_> {
             other => return Err(Failure::unsupported(format!("the join {other:?}"))),
         };
         // What is on the left of a join is in sight of what is LATERAL on its right.
-        self.scopes.push(left_scope.clone());
+        self.levels.scopes.push(left_scope.clone());
         let right = self.factor(&join.relation);
-        self.scopes.pop();
+        self.levels.scopes.pop();
         let (right, right_scope) = right?;
         if matches!(kind, JoinKind::Right | JoinKind::Full) {
             refuse_dependent(&left_scope, &right)?;
@@ -153,9 +157,9 @@ impl Binder<'_> {
         both.append(right_scope);
         let on = match constraint {
             ast::JoinConstraint::On(condition) => {
-                self.scopes.push(both.clone());
+                self.levels.scopes.push(both.clone());
                 let on = self.clause_condition(condition, "JOIN/ON", "JOIN conditions");
-                self.scopes.pop();
+                self.levels.scopes.pop();
                 on?
             }
             _ => Expr::bool(true),
@@ -200,14 +204,14 @@ impl Binder<'_> {
             let (le, re) = (self.value_of(&l, false), self.value_of(&r, false));
             terms.push(self.compare(CompareOp::Eq, le.clone(), re.clone())?);
             hidden.extend([l.id, r.id]);
-            self.names_all([&l, &r]);
+            self.statement.permissions.names_all([&l, &r]);
             let value = self.merged_value(kind, le, re)?;
             let data_type = value.data_type();
             let id = match value {
                 Expr::Column { id, .. } => id,
                 computed => {
                     let id = self.column_id();
-                    self.merged_values.insert(id, computed);
+                    self.statement.columns.merged_values.insert(id, computed);
                     id
                 }
             };
@@ -348,7 +352,7 @@ impl Binder<'_> {
 
     /// Runs `f` with only the enclosing queries in scope. The other items of the current `FROM` clause are hidden.
     pub(super) fn isolated<T>(&mut self, f: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
-        self.seeing(self.from_start, f)
+        self.seeing(self.levels.from_start, f)
     }
 
     /// Runs `f` with only the outermost `scopes` scopes visible.
@@ -357,26 +361,18 @@ impl Binder<'_> {
         scopes: usize,
         f: impl FnOnce(&mut Self) -> Result<T>,
     ) -> Result<T> {
-        let hidden = self.scopes.split_off(scopes.min(self.scopes.len()));
-        // Nor do its aggregates belong to a query that it does not see.
-        let seen = self
-            .around
-            .partition_point(|around| around.scopes <= scopes);
-        let around = self.around.split_off(seen);
-        let grouping = self.grouping.take();
-        let windows = self.windows.take();
+        let hidden = self.levels.hide(scopes);
+        self.levels.push(Nesting::Operand);
         let result = f(self);
-        self.grouping = grouping;
-        self.windows = windows;
-        self.around.extend(around);
-        self.scopes.extend(hidden);
+        self.levels.pop();
+        self.levels.reveal(hidden);
         result
     }
 
     /// Binds the unreferenced CTEs from position `from` on, so that errors in them are still reported.
     pub(super) fn check_unnamed(&mut self, from: usize) -> Result<()> {
-        for at in from..self.ctes.len() {
-            if !self.ctes[at].named {
+        for at in from..self.levels.ctes.len() {
+            if !self.levels.ctes[at].named {
                 self.cte(at, None)?;
             }
         }
@@ -388,27 +384,27 @@ impl Binder<'_> {
         at: usize,
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
-        let cte = self.ctes[at].clone();
-        self.relation_id()?;
-        let was_named = std::mem::replace(&mut self.ctes[at].named, true);
-        let parts = self.effects.parts.len();
+        let cte = self.levels.ctes[at].clone();
+        self.statement.relation_id()?;
+        let was_named = std::mem::replace(&mut self.levels.ctes[at].named, true);
+        let parts = self.statement.effects.parts.len();
         let mut query = match &cte.body {
             CteBody::Query(query) => {
                 let query = query.clone();
-                let hidden = self.ctes.split_off(cte.visible);
+                let hidden = self.levels.ctes.split_off(cte.visible);
                 let bound = self.seeing(cte.scopes, |b| b.query(&query));
-                self.ctes.truncate(cte.visible);
-                self.ctes.extend(hidden);
+                self.levels.ctes.truncate(cte.visible);
+                self.levels.ctes.extend(hidden);
                 bound?
             }
             CteBody::Recursive(query) => {
-                let visible = cte.visible.min(self.ctes.len());
-                let hidden = self.ctes.split_off(visible);
-                self.ctes[at].body = CteBody::Unfinished;
+                let visible = cte.visible.min(self.levels.ctes.len());
+                let hidden = self.levels.ctes.split_off(visible);
+                self.levels.ctes[at].body = CteBody::Unfinished;
                 let bound = self.nested(|b| b.seeing(cte.scopes, |b| b.recursive(&cte, query)));
-                self.ctes.truncate(visible);
-                self.ctes[at].body = cte.body.clone();
-                self.ctes.extend(hidden);
+                self.levels.ctes.truncate(visible);
+                self.levels.ctes[at].body = cte.body.clone();
+                self.levels.ctes.extend(hidden);
                 bound?
             }
             CteBody::Unfinished => {
@@ -444,7 +440,7 @@ impl Binder<'_> {
                 }
             }
         };
-        if self.effects.parts.len() > parts {
+        if self.statement.effects.parts.len() > parts {
             query = self.computed_once(at, query)?;
         }
         self.note_lock_name(&mut query.rel, None);
@@ -513,18 +509,18 @@ impl Binder<'_> {
         for (own, given) in names.iter_mut().zip(&cte.columns) {
             own.0.clone_from(given);
         }
-        let working = format!("{}_{}", cte.name, self.relation_id()?);
-        self.ctes.push(Cte {
+        let working = format!("{}_{}", cte.name, self.statement.relation_id()?);
+        self.levels.ctes.push(Cte {
             name: cte.name.clone(),
             columns: Vec::new(),
             body: CteBody::Working(working.clone(), names.clone()),
-            visible: self.ctes.len(),
-            scopes: self.scopes.len(),
+            visible: self.levels.ctes.len(),
+            scopes: self.levels.scopes.len(),
             named: false,
         });
-        let with_clauses = self.with_clauses;
+        let with_clauses = self.statement.with_clauses;
         let step = self.set_expr(right, &[]);
-        self.ctes.pop();
+        self.levels.ctes.pop();
         let mut step = step?;
         if working_reads(&step.rel, &working, true) == 0 {
             // Not a recursion, though the word RECURSIVE stands before its name.
@@ -536,7 +532,7 @@ impl Binder<'_> {
         }
         check_recursion(&step.rel, &cte.name, &working)?;
         // A WITH query inside the step is bound wherever it is named, which copies its one reference.
-        if self.with_clauses == with_clauses {
+        if self.statement.with_clauses == with_clauses {
             check_references(&step.rel, &cte.name, &working)?;
         }
         check_step_types(&step, &types)?;
@@ -559,7 +555,9 @@ impl Binder<'_> {
                     let shown_as = first
                         .shown_as
                         .filter(|shown| later.shown_as == Some(*shown));
-                    self.catalog_types
+                    self.statement
+                        .columns
+                        .catalog_types
                         .extend(shown_as.map(|shown| (*id, shown)));
                     let column = ResultColumn {
                         name,

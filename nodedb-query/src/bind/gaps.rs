@@ -190,7 +190,13 @@ impl Binder<'_> {
             }
         }
         let id = self.column_id();
-        let Some(gaps) = self.gaps.as_mut().filter(|_| self.grouping.is_some()) else {
+        let Some(gaps) = self
+            .levels
+            .current
+            .gaps
+            .as_mut()
+            .filter(|_| self.levels.current.grouping.is_some())
+        else {
             let message = format!("{name} can only be used with time_bucket_gapfill");
             return Err(self.at(Failure::new(SqlState::GroupingError, message), span));
         };
@@ -228,7 +234,12 @@ impl Binder<'_> {
         let zone = arguments.get(2).cloned();
         let bounds = bounds.into_iter().map(|e| self.coerce(e, time.data_type()));
         let span_given: Vec<Expr> = bounds.collect::<Result<_>>()?;
-        let known = self.gaps.as_ref().map(|gaps| gaps.bucket == bucket);
+        let known = self
+            .levels
+            .current
+            .gaps
+            .as_ref()
+            .map(|gaps| gaps.bucket == bucket);
         match known {
             Some(true) => {}
             Some(false) => {
@@ -236,7 +247,7 @@ impl Binder<'_> {
                 return Err(self.at(failure, span));
             }
             None => {
-                self.gaps = Some(Gaps {
+                self.levels.current.gaps = Some(Gaps {
                     bucket: bucket.clone(),
                     width,
                     time,

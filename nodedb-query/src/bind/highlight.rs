@@ -65,7 +65,12 @@ impl Binder<'_> {
             }
         });
         let id = first?;
-        let relations = self.scopes.iter().rev().flat_map(|scope| &scope.relations);
+        let relations = self
+            .levels
+            .scopes
+            .iter()
+            .rev()
+            .flat_map(|scope| &scope.relations);
         let mut scans = relations.filter_map(|relation| relation.scan.as_ref());
         let (scan, position) = scans.find_map(|scan| Some((scan, scan.position(id)?)))?;
         let indexes = scan

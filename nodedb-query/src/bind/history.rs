@@ -26,6 +26,7 @@ use sqlparser::tokenizer::Span;
 use super::name::{NamedColumn, NamedRelation};
 use super::permit::Relation;
 use super::policy::under;
+use super::state::Clause;
 use super::{Binder, from, type_of};
 
 pub(super) const DIFF: &str = "diff";
@@ -84,7 +85,7 @@ impl Binder<'_> {
         temporal: &Temporal,
     ) -> Result<(Rel, NamedRelation)> {
         let (schema, written, span) = schema_and_name(name)?;
-        let is_cte = schema.is_none() && self.ctes.iter().any(|cte| cte.name == written);
+        let is_cte = schema.is_none() && self.levels.ctes.iter().any(|cte| cte.name == written);
         let found = self
             .context
             .catalog
@@ -140,11 +141,11 @@ impl Binder<'_> {
         written: &ast::Expr,
         clause: &'static str,
     ) -> Result<Expr> {
-        self.scopes.push(Default::default());
-        let around = std::mem::replace(&mut self.clause, super::Clause::Named(clause));
+        self.levels.scopes.push(Default::default());
+        let around = std::mem::replace(&mut self.levels.current.clause, Clause::Named(clause));
         let bound = self.without_sets(|binder| binder.expr(written));
-        self.clause = around;
-        self.scopes.pop();
+        self.levels.current.clause = around;
+        self.levels.scopes.pop();
         match bound? {
             e if e.is_volatile() => Err(Failure::unsupported(format!(
                 "a volatile function in {clause}"
@@ -181,7 +182,7 @@ impl Binder<'_> {
         }
         Ok(Inherited {
             versions,
-            lending_views: self.effects.lending_views,
+            lending_views: self.statement.effects.lending_views,
         })
     }
 
@@ -189,21 +190,22 @@ impl Binder<'_> {
     /// current rows.
     pub(super) fn implied_versions(&mut self, table: &Collection) -> Result<Option<Versions>> {
         // What a policy reads decides who may see a row today.
-        if !self.guarding.is_empty() {
+        if !self.source.guarding.is_empty() {
             return Ok(None);
         }
         let session = self.context.session;
         let of_session = session.system_time.as_ref();
-        let of_session = of_session
-            .filter(|_| self.effects.is_statement && table.properties.versioning.is_some());
+        let of_session = of_session.filter(|_| {
+            self.statement.effects.is_statement && table.properties.versioning.is_some()
+        });
         let Inherited {
             versions,
             lending_views,
-        } = match (self.effects.system_time.clone(), of_session) {
+        } = match (self.statement.effects.system_time.clone(), of_session) {
             (Some(of_graph), _) => of_graph,
             (None, None) => return Ok(None),
             // The routine may be called by a policy or a view, or have its owner's rights.
-            (None, Some(_)) if self.notes.variables.is_some() => {
+            (None, Some(_)) if self.statement.variables.in_scope.is_some() => {
                 let what = format!(
                     "reading table \"{}\" in a function while system_time is set",
                     table.name
@@ -221,7 +223,7 @@ impl Binder<'_> {
             }
         };
         // Such a view may decide by this table who sees its rows, and former members must not see them.
-        match self.effects.lending_views == lending_views {
+        match self.statement.effects.lending_views == lending_views {
             true => Ok(Some(versions)),
             false => Err(denied("table", &table.name).with_detail(
                 "The history of a table cannot be read with the privileges of a view's owner.",
@@ -240,7 +242,7 @@ impl Binder<'_> {
         else {
             return Err(not_versioned(&table.name));
         };
-        if self.effects.locks_rows {
+        if self.statement.effects.locks_rows {
             return Err(Failure::unsupported(
                 "a locking clause with FOR SYSTEM_TIME",
             ));
@@ -383,7 +385,7 @@ impl Binder<'_> {
             ));
         }
         // It needs the privilege to read the whole table.
-        self.names_all(&relation.columns);
+        self.statement.permissions.names_all(&relation.columns);
         match scan.collection.history() {
             None => version_column(scan, at, depth > 0).map(Some),
             Some(history) => self.of_current_version(scan, history, at).map(Some),
@@ -439,7 +441,7 @@ impl Binder<'_> {
         arguments: &[ast::FunctionArg],
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
-        if self.resolver.is_some() {
+        if self.definition.is_resolving() {
             // The table's name in it would not follow a rename.
             return Err(Failure::unsupported("diff() in a definition"));
         }

@@ -78,8 +78,8 @@ impl Incremental {
     pub fn of(view: &Arc<View>, context: &BindContext<'_>) -> Result<Incremental> {
         let mut binder = Binder::new(context, &[]);
         let query = binder.query_of_view(view)?;
-        binder.permit()?;
-        if !binder.extras.is_empty() {
+        binder.statement.permissions.check()?;
+        if !binder.statement.extras.is_empty() {
             return Err(refused("a full-text search"));
         }
         let (mut scans, mut digest) = (Vec::new(), DefaultHasher::new());
@@ -102,11 +102,11 @@ impl Incremental {
             keys: Vec::new(),
             buckets: Vec::new(),
             digest: digest.finish(),
-            schema_versions: binder.schema_versions.into(),
+            schema_versions: binder.statement.schema_versions.into(),
             query,
             scans,
-            last_column: binder.next.column,
-            _types: binder.rows.pins,
+            last_column: binder.statement.last_column,
+            _types: binder.statement.rows.pins,
         };
         incremental.find_keys();
         Ok(incremental)

@@ -42,7 +42,7 @@ impl Binder<'_> {
 
     /// Binds a subquery or `WITH` query that has a locking clause. The result reads the rows that were locked.
     pub(super) fn locking_subquery(&mut self, query: &ast::Query) -> Result<Query> {
-        if !self.effects.is_statement {
+        if !self.statement.effects.is_statement {
             return Err(Failure::unsupported("locking rows in a definition"));
         }
         let (bound, clause) = self.without_clause(query)?;
@@ -67,7 +67,7 @@ impl Binder<'_> {
             let allowed = self.allowed(table, &scan.columns, PolicyCommand::Update)?;
             lockable = Ok(Some(allowed));
         }
-        self.effects.lockable.insert(scan.id, lockable);
+        self.statement.effects.lockable.insert(scan.id, lockable);
         Ok(())
     }
 
@@ -79,7 +79,7 @@ impl Binder<'_> {
         if !all.any(|privileges| privileges.has(Privilege::Update)) {
             rel.scans_mut(&mut |scan| {
                 let refusal = Err(denied("view", &view.name));
-                self.effects.lockable.insert(scan.id, refusal);
+                self.statement.effects.lockable.insert(scan.id, refusal);
             });
         }
     }
@@ -87,8 +87,8 @@ impl Binder<'_> {
     /// Records the name of the `FROM` item that the scans of `rel` belong to, for the `OF` list of a locking clause. `None`
     /// means a `WITH` query.
     pub(super) fn note_lock_name(&mut self, rel: &mut Rel, name: Option<&str>) {
-        if self.effects.locks_rows {
-            let names = &mut self.effects.lock_names;
+        if self.statement.effects.locks_rows {
+            let names = &mut self.statement.effects.lock_names;
             rel.scans_mut(&mut |scan| {
                 if names.get(&scan.id) != Some(&None) {
                     names.insert(scan.id, name.map(str::to_owned));
@@ -106,9 +106,9 @@ impl Binder<'_> {
         };
         let mut plain = query.clone();
         plain.locks.clear();
-        let around = std::mem::replace(&mut self.effects.locks_rows, true);
+        let around = std::mem::replace(&mut self.statement.effects.locks_rows, true);
         let bound = self.query(&plain);
-        self.effects.locks_rows = around;
+        self.statement.effects.locks_rows = around;
         Ok((bound?, clause))
     }
 
@@ -142,7 +142,7 @@ impl Binder<'_> {
         }
         let mut carried = Carried {
             names: &names,
-            items: &self.effects.lock_names,
+            items: &self.statement.effects.lock_names,
             scans: Vec::new(),
         };
         carried.carry(&mut query.rel, None)?;
@@ -157,7 +157,7 @@ impl Binder<'_> {
         let shown = columns.len();
         let mut targets = Vec::new();
         for scan in carried.scans {
-            let lockable = self.effects.lockable.remove(&scan.id);
+            let lockable = self.statement.effects.lockable.remove(&scan.id);
             let lockable = lockable.ok_or_else(|| refused("this kind of relation"))?;
             if let Some(allowed) = lockable? {
                 self.guard(&mut query.rel, &scan, &allowed);
@@ -187,7 +187,7 @@ impl Binder<'_> {
                 query.columns.push((id, column));
             }
         }
-        self.attach_extras(&mut query.rel);
+        self.statement.attach_extras(&mut query.rel);
         let lock = match strength {
             LockStrength::Update => Lock::Update,
             LockStrength::NoKeyUpdate => Lock::NoKeyUpdate,

@@ -7,6 +7,17 @@
 //!
 //! Binding is done here and not by DataFusion's planner, because that types expressions by its own
 //! rules, cannot infer parameters, and costs a point statement far more than its execution.
+//!
+//! # State
+//!
+//! A [`Binder`] holds its read-only context and these parts, which are defined in [`state`]:
+//!
+//! * [`Statement`] lasts for the whole statement: parameters, ids, facts about columns, permissions, effects and schema
+//!   versions.
+//! * [`Levels`] is the stack of query levels, with the names in scope. A subquery pushes a level and pops it.
+//! * [`OptionalDefinition`] is empty for an ordinary statement. It is set while a view, a constraint or another definition
+//!   is checked or resolved.
+//! * [`Source`] says where the current text comes from, since a statement also binds the views and policies that it uses.
 
 mod aggregate;
 mod array;
@@ -56,6 +67,7 @@ mod setting;
 mod shared;
 mod special;
 mod start;
+mod state;
 mod stored;
 mod style;
 mod system_column;
@@ -71,7 +83,6 @@ mod write;
 mod zone;
 
 use std::cell::OnceCell;
-use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -83,24 +94,21 @@ use nodedb_expr::coercion::plain;
 use nodedb_expr::expr::fold::{Given, Preparation};
 use nodedb_expr::expr::simple::SimpleExpression;
 use nodedb_expr::expr::{Expr, Unknown};
-use nodedb_expr::rel::{ColumnId, Extra, Query, Rel, SubqueryKind};
+use nodedb_expr::rel::{ColumnId, Query, Rel};
 use nodedb_expr::routine::ProcedureCall;
 use nodedb_planner::access;
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_types::datatype::table::bit::is_bit_string;
-use nodedb_types::name::SearchPath;
-use nodedb_types::schema::View;
 use nodedb_types::{
-    Collection, CollectionId, DataType, Failure, RelationName, Result, SchemaVersion, SqlState,
-    Value, budget, limits,
+    Collection, CollectionId, DataType, Failure, Result, SchemaVersion, SqlState, Value, budget,
+    limits,
 };
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
 use crate::context::BindContext;
-use aggregate::Grouping;
-use name::Scope;
 use permit::Permitted;
+use state::{Levels, OptionalDefinition, Source, Statement};
 
 pub use define::{
     Reads, check_definitions, check_policy, check_transform, is_default_volatile, literal_types,
@@ -187,7 +195,8 @@ pub fn bind_stored(
     context: &BindContext<'_>,
 ) -> Result<Bound> {
     let mut binder = Binder::new(context, parameter_types);
-    (binder.path, binder.routines.ignores_session_path) = (Arc::default(), true);
+    binder.source.path = Arc::default();
+    binder.statement.routines.ignores_session_path = true;
     budget::scope(|| bind_statement(statement, binder))
 }
 
@@ -199,7 +208,7 @@ pub fn bind_with(
 ) -> Result<Bound> {
     let bind = |statement: &ast::Statement| {
         let mut binder = Binder::new(context, &[]);
-        binder.notes.variables = Some(variables.clone());
+        binder.statement.variables.in_scope = Some(variables.clone());
         budget::scope(|| bind_statement(statement, binder))
     };
     let bound = bind(statement)?;
@@ -214,7 +223,7 @@ pub fn bind_with(
 }
 
 fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<Bound> {
-    binder.effects.is_statement = true;
+    binder.statement.effects.is_statement = true;
     let mut procedure = None;
     let (command, template, columns) = match statement {
         ast::Statement::Call(call) => {
@@ -243,200 +252,76 @@ fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<
     };
     let template = binder.with_earlier_parts(template);
     binder.check_markers()?;
-    let parameters = binder.parameters()?;
-    binder.parameters_shown.resize(parameters.len(), None);
-    let permitted = binder.permit()?;
+    let mut state = binder.statement;
+    let parameters = state.parameters.final_types()?;
+    state.parameters.shown.resize(parameters.len(), None);
+    let permitted = state.permissions.check()?;
     Ok(Bound {
         parameters,
-        parameters_shown: binder.parameters_shown,
-        variable_uses: binder.notes.uses,
+        parameters_shown: state.parameters.shown,
+        variable_uses: state.variables.uses,
         columns,
         command,
-        schema_versions: binder.schema_versions.into(),
+        schema_versions: state.schema_versions.into(),
         template,
-        reads_catalog: binder.reads_catalog,
-        shows_row_counts: binder.effects.shows_row_counts,
-        hides_rows: binder.effects.hides_rows,
-        view: binder.effects.view,
-        owners: binder.effects.owners,
-        calls_sequences: binder.calls.sequences,
-        takes_locks: binder.calls.locks,
-        notifies: binder.effects.notifies,
-        calls_routines: binder.calls.routines || procedure.is_some(),
+        reads_catalog: state.reads_catalog,
+        shows_row_counts: state.effects.shows_row_counts,
+        hides_rows: state.effects.hides_rows,
+        view: state.effects.view,
+        owners: state.effects.owners,
+        calls_sequences: state.calls.sequences,
+        takes_locks: state.calls.locks,
+        notifies: state.effects.notifies,
+        calls_routines: state.calls.routines || procedure.is_some(),
         procedure,
-        parts: binder.expressions + binder.next.column as usize,
+        parts: state.expressions + state.last_column as usize,
         _permitted: permitted,
-        _types: binder.rows.pins,
+        _types: state.rows.pins,
     })
 }
 
 /// What an expression or a column of a bound statement takes with what holds it, bytes, about.
 const PART_BYTES: usize = 256;
-/// Most relations that one statement may come to name, its views and CTEs expanded.
-const RELATIONS_MAX: u32 = 1000;
 
-/// Where aggregates or window functions are not allowed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Clause {
-    Named(&'static str),
-    /// The arguments of an aggregate.
-    Aggregate,
-    /// The arguments of a window function.
-    Window,
-    Other,
-}
-
-/// The ids that the next column and the next scan get.
-#[derive(Default)]
-struct NextIds {
-    column: u32,
-    scan: u32,
-}
-
-/// What the statement's expressions call, as far as its session must prepare for it.
-#[derive(Default)]
-struct Calls {
-    sequences: bool,
-    /// Functions of advisory locks.
-    locks: bool,
-    /// Routines that the session runs.
-    routines: bool,
-}
-
+/// The state of binding one statement or definition. The module's header describes the parts.
 pub(crate) struct Binder<'a> {
     context: &'a BindContext<'a>,
+    statement: Statement,
+    levels: Levels,
+    source: Source,
+    definition: OptionalDefinition,
+    /// The depth of recursion, which [`Binder::nested`] limits.
+    depth: usize,
     /// Characters of the text before each of its lines.
     line_starts: OnceCell<Vec<usize>>,
-    parameters: Vec<Option<DataType>>,
-    notes: variable::ParameterNotes,
-    next: NextIds,
-    /// Expressions that were bound, those within others too.
-    expressions: usize,
-    scopes: Vec<Scope>,
-    /// The first scope of the FROM clause that is being bound: what is not LATERAL sees none from
-    /// here on.
-    from_start: usize,
-    ctes: Vec<from::Cte>,
-    /// WITH clauses that were bound so far.
-    with_clauses: usize,
-    /// Set while expressions above a GROUP BY are bound.
-    grouping: Option<Grouping>,
-    /// Queries around the one that is bound, outermost first.
-    around: Vec<aggregate::Around>,
-    /// What is bound while that is not set, for an error's message.
-    clause: Clause,
-    windows: Option<Vec<(ColumnId, nodedb_expr::rel::WindowCall)>>,
-    /// Of the query that is bound, when it has a row for every bucket of time.
-    gaps: Option<gaps::Gaps>,
-    rows: record::Rows,
-    /// Calls of functions that give rows, while a select list is bound.
-    sets: Option<Vec<(ColumnId, nodedb_expr::rel::SetCall)>>,
-    /// Types of the columns that the next select list goes into: literals in it take them.
-    into: Option<Vec<DataType>>,
-    /// Windows that the WINDOW clause names, complete.
-    named_windows: Vec<(String, ast::WindowSpec)>,
-    /// Columns that clients see as a type of the catalog.
-    catalog_types: HashMap<ColumnId, CatalogType>,
-    /// Columns of USING that neither side of their join has as it is: a cast, or the side that is not NULL.
-    merged_values: HashMap<ColumnId, Expr>,
-    /// Columns of queries that hold fields of documents.
-    fields: HashSet<ColumnId>,
-    /// Parameters that are text because nothing but fields has stood beside them.
-    open_parameters: HashSet<usize>,
-    /// Parameters that do, in order.
-    parameters_shown: Vec<Option<CatalogType>>,
-    extras: HashMap<u32, Vec<Extra>>,
-    /// Defaults of columns that were bound, for every row of an INSERT.
-    defaults: HashMap<(CollectionId, usize), Expr>,
-    /// What is bound belongs to a new collection and is bound again by each statement that writes.
-    defines: bool,
-    definition: define::Mode,
-    schema_versions: Vec<(CollectionId, SchemaVersion)>,
-    reads_catalog: bool,
-    calls: Calls,
-    routines: routine::RoutineState,
-    /// Of the INSERT that is bound.
-    overriding: Option<nodedb_sql::extension::Overriding>,
-    /// Whose query is bound.
-    view: Option<Arc<View>>,
-    /// What the statement, or that view, names in FROM, with the number of columns.
-    reads: Vec<(RelationName, usize)>,
-    /// What the row policy that is bound read when it was made.
-    policy_reads: Option<Vec<(RelationName, usize)>>,
-    /// Where names without a schema are looked up.
-    path: Arc<SearchPath>,
-    /// Set while a definition gets its resolved names.
-    resolver: Option<Box<resolve::Resolver>>,
-    /// What each name has resolved to, if the caller asks for that.
-    resolutions: Option<Vec<Resolution>>,
-    depth: usize,
-    readings: Vec<permit::Reading>,
-    /// Columns that the statement names, in that order, while there are readings, or a table with row policies is
-    /// written. `None`: a definition has named one.
-    named: Vec<Option<ColumnId>>,
-    notes_names: bool,
-    /// Collections whose policies are being bound.
-    guarding: Vec<CollectionId>,
-    effects: with::Effects,
 }
 
 impl<'a> Binder<'a> {
     fn new(context: &'a BindContext<'a>, parameter_types: &[Option<DataType>]) -> Binder<'a> {
+        let mut binder = Binder {
+            context,
+            statement: Statement::default(),
+            levels: Levels::default(),
+            source: Source::new(context.session.path.clone()),
+            definition: OptionalDefinition::default(),
+            depth: 0,
+            line_starts: OnceCell::new(),
+        };
         // A prepared statement keeps the types that it was declared with.
         let current = |of| type_name::current_type(&*context.catalog, of);
-        Binder {
-            context,
-            line_starts: OnceCell::new(),
-            parameters: parameter_types.iter().map(|of| of.map(current)).collect(),
-            notes: variable::ParameterNotes::default(),
-            next: NextIds::default(),
-            expressions: 0,
-            scopes: Vec::new(),
-            from_start: 0,
-            ctes: Vec::new(),
-            with_clauses: 0,
-            grouping: None,
-            around: Vec::new(),
-            clause: Clause::Other,
-            windows: None,
-            gaps: None,
-            rows: record::Rows::default(),
-            sets: None,
-            into: None,
-            named_windows: Vec::new(),
-            catalog_types: HashMap::new(),
-            merged_values: HashMap::new(),
-            fields: HashSet::new(),
-            open_parameters: HashSet::new(),
-            parameters_shown: Vec::new(),
-            extras: HashMap::new(),
-            defaults: HashMap::new(),
-            defines: false,
-            definition: define::Mode::default(),
-            schema_versions: Vec::new(),
-            reads_catalog: false,
-            calls: Calls::default(),
-            routines: routine::RoutineState::default(),
-            overriding: None,
-            view: None,
-            policy_reads: None,
-            reads: Vec::new(),
-            path: context.session.path.clone(),
-            resolver: None,
-            resolutions: None,
-            depth: 0,
-            readings: Vec::new(),
-            named: Vec::new(),
-            notes_names: false,
-            guarding: Vec::new(),
-            effects: with::Effects::default(),
-        }
+        binder.statement.parameters.types =
+            parameter_types.iter().map(|of| of.map(current)).collect();
+        binder
+    }
+
+    fn column_id(&mut self) -> ColumnId {
+        self.statement.column_id()
     }
 
     /// What a query is kept as, and the columns that it shows.
     fn read_template(&mut self, query: Query) -> Result<(Template, Vec<ResultColumn>)> {
         let mut query = self.show_names(query)?;
-        self.attach_extras(&mut query.rel);
+        self.statement.attach_extras(&mut query.rel);
         let traced = |(id, c): &(ColumnId, ResultColumn)| ResultColumn {
             source: query.rel.source_of(*id).unwrap_or_default(),
             ..c.clone()
@@ -449,95 +334,10 @@ impl<'a> Binder<'a> {
         Ok((Template::Query(Box::new(query), key_read), columns))
     }
 
-    /// The type of each parameter. 42P18 for one that has none, 42P08 for one that was used before its
-    /// type was known.
-    fn parameters(&self) -> Result<Vec<DataType>> {
-        let is_late = |at: &&usize| self.parameters[**at].is_some();
-        if let Some(at) = self.notes.untyped.iter().find(is_late) {
-            return Err(Failure::new(
-                SqlState::AmbiguousParameter,
-                format!("could not determine data type of parameter ${}", at + 1),
-            ));
-        }
-        self.parameters
-            .iter()
-            .enumerate()
-            .map(|(i, t)| {
-                t.ok_or_else(|| {
-                    Failure::new(
-                        SqlState::IndeterminateDatatype,
-                        format!("could not determine data type of parameter ${}", i + 1),
-                    )
-                })
-            })
-            .collect()
-    }
-
-    /// What clients see a column as, also where a subquery or a CASE passes it on.
-    fn shown_as(&self, e: &Expr) -> Option<CatalogType> {
-        match e {
-            Expr::Column { id, .. } => self.catalog_types.get(id).copied(),
-            Expr::Subquery(query) if query.kind == SubqueryKind::Scalar => {
-                self.catalog_types.get(&query.columns.first()?.0).copied()
-            }
-            Expr::Case {
-                branches,
-                otherwise,
-                ..
-            } => {
-                let values = branches.iter().map(|(_, value)| value);
-                self.shown_in_common(&mut values.chain([&**otherwise]))
-            }
-            Expr::Coalesce(values, _) => self.shown_in_common(&mut values.iter()),
-            Expr::Call { function, .. } => CatalogType::named(function.name),
-            _ => None,
-        }
-    }
-
-    /// What clients see all of these as, NULLs apart.
-    fn shown_in_common(&self, values: &mut dyn Iterator<Item = &Expr>) -> Option<CatalogType> {
-        let values = values.filter(|value| value.constant() != Some(&Value::Null));
-        let mut shown = values.map(|value| self.shown_as(value));
-        let first = shown.next()??;
-        shown.all(|other| other == Some(first)).then_some(first)
-    }
-
-    /// A parameter without a type takes that of what it stands beside, in a client's eyes too.
-    fn show_parameter(&mut self, e: &Expr, shown: Option<CatalogType>) {
-        let (Expr::Unknown(Unknown::Parameter(index)), Some(shown)) = (e, shown) else {
-            return;
-        };
-        if self.parameters.get(*index).is_some_and(Option::is_some) {
-            return;
-        }
-        if self.parameters_shown.len() <= *index {
-            self.parameters_shown.resize(*index + 1, None);
-        }
-        self.parameters_shown[*index] = Some(shown);
-    }
-
-    fn column_id(&mut self) -> ColumnId {
-        budget::tick();
-        self.next.column += 1;
-        ColumnId(self.next.column)
-    }
-
-    fn relation_id(&mut self) -> Result<u32> {
-        budget::tick();
-        self.next.scan += 1;
-        if self.next.scan > RELATIONS_MAX {
-            return Err(Failure::new(
-                SqlState::StatementTooComplex,
-                format!("a statement may name at most {RELATIONS_MAX} relations"),
-            ));
-        }
-        Ok(self.next.scan)
-    }
-
     fn pin(&mut self, collection: &Collection) {
         let pin = (collection.table_id(), collection.version);
-        if !self.schema_versions.contains(&pin) {
-            self.schema_versions.push(pin);
+        if !self.statement.schema_versions.contains(&pin) {
+            self.statement.schema_versions.push(pin);
             for column in &collection.columns {
                 self.pin_type(column.data_type);
             }
@@ -558,19 +358,6 @@ impl<'a> Binder<'a> {
         let result = f(self);
         self.depth -= 1;
         result
-    }
-
-    /// Puts what indexes must tell about rows into the scans that give them.
-    fn attach_extras(&self, rel: &mut Rel) {
-        let extras = &self.extras;
-        if extras.is_empty() {
-            return;
-        }
-        rel.scans_mut(&mut |scan| {
-            if let Some(wanted) = extras.get(&scan.id) {
-                scan.extras.clone_from(wanted);
-            }
-        });
     }
 
     /// The 1-based position of a span's start, in characters.
@@ -627,7 +414,7 @@ impl<'a> Binder<'a> {
             }
             Expr::Unknown(Unknown::Null) => Ok(Expr::Constant(Value::Null, to)),
             Expr::Unknown(Unknown::Text(text, position)) => {
-                if self.defines {
+                if self.definition.is_row_expression() {
                     define::check_lasts(&text, to)?;
                 }
                 if let Some(moment) = self.named_moment(&text, to)? {
@@ -656,7 +443,7 @@ impl<'a> Binder<'a> {
                     DataType::Char(_) => DataType::BPCHAR,
                     other => plain(other),
                 };
-                let declared = *self.parameters[index].get_or_insert(wanted);
+                let declared = *self.statement.parameters.types[index].get_or_insert(wanted);
                 self.convert(Expr::Parameter(index, declared), to, explicit)
             }
             // A cast to jsonb says that the field is nothing else.
@@ -668,7 +455,7 @@ impl<'a> Binder<'a> {
             e if e.data_type() == to => Ok(e),
             e if plain(to.element_or_self()) == DataType::Text(None)
                 && matches!(
-                    self.shown_as(&e),
+                    self.statement.columns.shown_as(&e),
                     Some(CatalogType::Registered(_) | CatalogType::AllRegistered(_))
                 ) =>
             {
@@ -710,8 +497,10 @@ impl<'a> Binder<'a> {
     /// An operand that may be of any type.
     fn of_any_type(&mut self, e: Expr) -> Result<Expr> {
         match e {
-            Expr::Unknown(Unknown::Parameter(index)) if self.parameters[index].is_none() => {
-                self.notes.untyped.push(index);
+            Expr::Unknown(Unknown::Parameter(index))
+                if self.statement.parameters.types[index].is_none() =>
+            {
+                self.statement.parameters.untyped.push(index);
                 Ok(Expr::Parameter(index, DataType::Text(None)))
             }
             e => self.resolve_unknown(e),

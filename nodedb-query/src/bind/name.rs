@@ -169,7 +169,12 @@ impl Scope {
 impl Binder<'_> {
     /// Returns the expression for a column's value. `outer` is true if the column belongs to an enclosing query.
     pub(super) fn value_of(&self, column: &NamedColumn, outer: bool) -> Expr {
-        let computed = self.merged_values.get(&column.id).cloned();
+        let computed = self
+            .statement
+            .columns
+            .merged_values
+            .get(&column.id)
+            .cloned();
         let value = computed.unwrap_or(Expr::column(column.id, column.data_type));
         value.replace(&|part| match *part {
             Expr::Column { id, data_type, .. } => Some(Expr::Column {
@@ -190,7 +195,7 @@ impl Binder<'_> {
             [column] => (None, None, column),
             [relation, column] => (None, Some(fold_case(relation)), column),
             [schema, relation, column] => {
-                let schema = match (fold_case(schema), &self.path.temporary) {
+                let schema = match (fold_case(schema), &self.source.path.temporary) {
                     (own, Some(schema)) if own == OWN_TEMPORARY => schema.to_string(),
                     (schema, _) => schema,
                 };
@@ -200,8 +205,8 @@ impl Binder<'_> {
         };
         let span = parts[0].span;
         let name = fold_case(column);
-        for depth in 0..self.scopes.len() {
-            let scope = &self.scopes[self.scopes.len() - 1 - depth];
+        for depth in 0..self.levels.scopes.len() {
+            let scope = &self.levels.scopes[self.levels.scopes.len() - 1 - depth];
             let wanted = relation.as_deref().map(|name| (schema.as_deref(), name));
             let is_called =
                 |r: &&NamedRelation| wanted.is_some_and(|(schema, name)| r.is_called(schema, name));
@@ -227,7 +232,7 @@ impl Binder<'_> {
                     return Ok(found);
                 }
             }
-            let scope = &self.scopes[self.scopes.len() - 1 - depth];
+            let scope = &self.levels.scopes[self.levels.scopes.len() - 1 - depth];
             let mut found = scope.find(wanted, &name);
             let point_ids = match found.is_empty() && name == POINT_ID {
                 true => scope.point_ids(wanted),
@@ -246,7 +251,7 @@ impl Binder<'_> {
                 [column] => {
                     let found = self.value_of(column, depth > 0);
                     let id = column.id;
-                    self.names(id);
+                    self.statement.permissions.names(id);
                     self.record_column(depth, id, None);
                     self.note_column(parts, parts.len() - 1, depth, id);
                     return Ok(found);
@@ -273,8 +278,8 @@ impl Binder<'_> {
 
     /// A name that only a field of a document can have.
     fn long_name(&mut self, parts: &[Ident]) -> Result<Expr> {
-        for depth in 0..self.scopes.len() {
-            let scope = self.scopes[self.scopes.len() - 1 - depth].clone();
+        for depth in 0..self.levels.scopes.len() {
+            let scope = self.levels.scopes[self.levels.scopes.len() - 1 - depth].clone();
             if let Some(field) = self.field_named(&scope, depth, parts)? {
                 return Ok(field);
             }
@@ -292,18 +297,18 @@ impl Binder<'_> {
             [schema, relation, name] => (Some((Some(&**schema), &**relation)), name),
             _ => return false,
         };
-        let mut scopes = self.scopes.iter();
+        let mut scopes = self.levels.scopes.iter();
         scopes.any(|scope| !scope.find(relation, name).is_empty())
     }
 
     /// Whether an unqualified name is a column of a relation in the innermost query.
     pub(super) fn is_own_column(&self, name: &str) -> bool {
-        let own = self.scopes.last();
+        let own = self.levels.scopes.last();
         own.is_some_and(|scope| !scope.find(None, name).is_empty())
     }
 
     fn no_column(&self, schema: Option<&str>, relation: Option<&str>, name: &str) -> Failure {
-        let relations = || self.scopes.iter().rev().flat_map(|s| &s.relations);
+        let relations = || self.levels.scopes.iter().rev().flat_map(|s| &s.relations);
         if let Some(wanted) = relation
             && !relations().any(|r| r.is_called(schema, wanted))
         {
@@ -347,7 +352,7 @@ impl Binder<'_> {
         schema: Option<&str>,
         name: &str,
     ) -> Option<&NamedRelation> {
-        let mut scopes = self.scopes.iter().rev();
+        let mut scopes = self.levels.scopes.iter().rev();
         scopes.find_map(|s| s.relations.iter().find(|r| r.is_called(schema, name)))
     }
 }

@@ -115,8 +115,12 @@ impl Binder<'_> {
         let r = self.beside_registered(r, &l)?;
         let l = self.beside_row(l, &r)?;
         let r = self.beside_row(r, &l)?;
-        self.show_parameter(&l, self.shown_as(&r));
-        self.show_parameter(&r, self.shown_as(&l));
+        self.statement
+            .parameters
+            .show_as(&l, self.statement.columns.shown_as(&r));
+        self.statement
+            .parameters
+            .show_as(&r, self.statement.columns.shown_as(&l));
         // A literal beside a `CHAR` has no blanks at its end either.
         let blank_padded = DataType::BPCHAR;
         let is_char = |e: &Expr| matches!(type_of(e), Some(DataType::Char(_)));
@@ -219,9 +223,9 @@ impl Binder<'_> {
         if let Some(call) = self.call_in_zone(resolved.function, &mut arguments)? {
             return Ok(call);
         }
-        self.calls.sequences |= resolved.function.is_of_sequences();
-        self.calls.locks |= resolved.function.takes_locks();
-        self.effects.notifies |= resolved.function.notifies();
+        self.statement.calls.sequences |= resolved.function.is_of_sequences();
+        self.statement.calls.locks |= resolved.function.takes_locks();
+        self.statement.effects.notifies |= resolved.function.notifies();
         if let Some(lookup) = self.access_lookup(resolved.function) {
             return Ok(Expr::Access {
                 function: resolved.function,
@@ -278,12 +282,12 @@ impl Binder<'_> {
 
     /// `pg_typeof`: a NULL has the type of its expression too.
     fn type_name(&mut self, e: &Expr) -> Result<Expr> {
-        let name = match (self.shown_as(e), e) {
+        let name = match (self.statement.columns.shown_as(e), e) {
             (Some(shown), _) => shown.name().into(),
             (None, Expr::Unknown(Unknown::Null | Unknown::Text(..))) => "unknown".into(),
             (None, e) => match self.resolve_unknown(e.clone())?.data_type() {
                 own if own.user_oid().is_some() => {
-                    self.definition.has_passing_constants = true;
+                    self.statement.has_passing_constants = true;
                     self.context
                         .lookup()
                         .format_type(own.oid().into(), -1)

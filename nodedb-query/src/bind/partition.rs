@@ -180,7 +180,9 @@ impl Binder<'_> {
         let mut all = Vec::new();
         for (id, column) in columns.iter().zip(&table.columns) {
             self.declare_collation(*id, column.collation.as_ref());
-            self.catalog_types
+            self.statement
+                .columns
+                .catalog_types
                 .extend(column.shown_as.map(|shown| (*id, shown)));
             all.push(NamedColumn {
                 name: column.name.clone(),
@@ -188,9 +190,9 @@ impl Binder<'_> {
                 data_type: column.data_type.unrounded(),
             });
         }
-        let resolutions = self.resolutions.take();
+        let resolutions = self.definition.take_resolutions();
         let computed = self.computed_of(table, &all);
-        self.resolutions = resolutions;
+        self.definition.restore_resolutions(resolutions);
         Ok(Scan {
             id: 0,
             name: table.name.to_string(),
@@ -210,7 +212,7 @@ impl Binder<'_> {
 
     /// The key of a partitioned table, over a relation that has the same columns.
     fn partition_key(&mut self, table: &Collection, relation: &NamedRelation) -> Result<Vec<Expr>> {
-        let resolutions = self.resolutions.take();
+        let resolutions = self.definition.take_resolutions();
         let part = |at: &usize| {
             let column = &table.columns[*at];
             if let Some(text) = column.default.as_ref().filter(|_| column.is_hidden) {
@@ -223,7 +225,7 @@ impl Binder<'_> {
             Ok(Expr::column(own.id, own.data_type))
         };
         let key = table.partition_key().iter().map(part).collect();
-        self.resolutions = resolutions;
+        self.definition.restore_resolutions(resolutions);
         key
     }
 

@@ -23,7 +23,7 @@ pub(super) struct Permitted(());
 pub(super) type Owners = BTreeMap<RoleId, RelationName>;
 
 /// A read of a relation on which the role lacks table-level `SELECT`. Column privileges are checked for it after binding.
-pub(super) struct Reading {
+struct Reading {
     who: Arc<Authority>,
     relation: Relation,
     /// Of its columns, by position.
@@ -56,42 +56,18 @@ impl Relation {
     }
 }
 
-impl Binder<'_> {
-    /// Returns the role whose privileges apply. Inside a view without `security_invoker`, that is the view's owner.
-    /// Otherwise it is the statement's role.
-    pub(super) fn who(&self) -> Arc<Authority> {
-        match self.view.as_ref().filter(|view| !view.options.is_invoker()) {
-            Some(view) => Arc::new(self.context.catalog.authority(view.access.owner)),
-            None => self.context.catalog.who(),
-        }
-    }
+/// The reads whose column privileges are checked after binding, and the columns that the statement names.
+#[derive(Default)]
+pub(super) struct Permissions {
+    readings: Vec<Reading>,
+    /// The columns that the statement names, in that order, while there are readings or `notes_names` is set. `None`: a
+    /// definition has named one.
+    pub named: Vec<Option<ColumnId>>,
+    /// Whether named columns are recorded even without readings, as for a write to a view or under row policies.
+    pub notes_names: bool,
+}
 
-    /// Notes the owner of a table, a view or a routine that the statement uses.
-    pub(super) fn note_owner(&mut self, access: &Access, name: &RelationName) {
-        let entry = self.effects.owners.entry(access.owner);
-        entry.or_insert_with(|| name.clone());
-    }
-
-    /// Records that the statement reads a relation, for the privilege check after binding. The check ignores column
-    /// references that were bound before this call.
-    pub(super) fn reads(&mut self, relation: Relation, columns: &[ColumnId], is_written: bool) {
-        let who = self.who();
-        if matches!(&relation, Relation::Table(table) if who.unrestricted_tables.contains(&table.name))
-        {
-            return;
-        }
-        let allowed = relation.access().allows(ObjectKind::Table, &who);
-        if !allowed.has(Privilege::Select) {
-            self.readings.push(Reading {
-                who,
-                relation,
-                columns: columns.to_vec(),
-                since: self.named.len(),
-                is_written,
-            });
-        }
-    }
-
+impl Permissions {
     /// Records that the statement references a column, for the privilege check.
     pub(super) fn names(&mut self, column: ColumnId) {
         if self.notes_names || !self.readings.is_empty() {
@@ -111,21 +87,89 @@ impl Binder<'_> {
         self.named.iter().flatten().any(|id| columns.contains(id))
     }
 
+    /// Checks the read privileges of the bound statement. Fails with 42501 if the role lacks `SELECT` on something that it
+    /// reads.
+    pub(super) fn check(&self) -> Result<Permitted> {
+        for reading in &self.readings {
+            let access = reading.relation.access();
+            let may = |column: usize| {
+                let allowed = access.allows_part(Part::Column(column), &reading.who);
+                allowed.has(Privilege::Select)
+            };
+            let named = &self.named[reading.since..];
+            let columns = reading.columns.iter().enumerate();
+            let mut own = columns
+                .filter(|(_, id)| named.contains(&Some(**id)))
+                .peekable();
+            let is_allowed = match own.peek() {
+                Some(_) => own.all(|(at, _)| may(at)),
+                // Their number tells something as well.
+                None => reading.is_written || (0..reading.columns.len()).any(may),
+            };
+            if !is_allowed {
+                return Err(reading.relation.denied());
+            }
+        }
+        Ok(Permitted(()))
+    }
+}
+
+impl Binder<'_> {
+    /// Returns the role whose privileges apply. Inside a view without `security_invoker`, that is the view's owner.
+    /// Otherwise it is the statement's role.
+    pub(super) fn who(&self) -> Arc<Authority> {
+        match self
+            .source
+            .view
+            .as_ref()
+            .filter(|view| !view.options.is_invoker())
+        {
+            Some(view) => Arc::new(self.context.catalog.authority(view.access.owner)),
+            None => self.context.catalog.who(),
+        }
+    }
+
+    /// Notes the owner of a table, a view or a routine that the statement uses.
+    pub(super) fn note_owner(&mut self, access: &Access, name: &RelationName) {
+        let entry = self.statement.effects.owners.entry(access.owner);
+        entry.or_insert_with(|| name.clone());
+    }
+
+    /// Records that the statement reads a relation, for the privilege check after binding. The check ignores column
+    /// references that were bound before this call.
+    pub(super) fn reads(&mut self, relation: Relation, columns: &[ColumnId], is_written: bool) {
+        let who = self.who();
+        if matches!(&relation, Relation::Table(table) if who.unrestricted_tables.contains(&table.name))
+        {
+            return;
+        }
+        let allowed = relation.access().allows(ObjectKind::Table, &who);
+        if !allowed.has(Privilege::Select) {
+            self.statement.permissions.readings.push(Reading {
+                who,
+                relation,
+                columns: columns.to_vec(),
+                since: self.statement.permissions.named.len(),
+                is_written,
+            });
+        }
+    }
+
     /// Binds an expression from a relation's own definition. The columns that it references need no privileges.
     pub(super) fn defining<T>(
         &mut self,
         relation: &NamedRelation,
         bind: impl FnOnce(&mut Self) -> T,
     ) -> T {
-        let before = self.named.len();
-        let around = std::mem::replace(&mut self.rows.is_in_definition, true);
+        let before = self.statement.permissions.named.len();
+        let around = std::mem::replace(&mut self.statement.rows.is_in_definition, true);
         let bound = self.without_variables(bind);
-        self.rows.is_in_definition = around;
+        self.statement.rows.is_in_definition = around;
         let own = |id: &ColumnId| {
             relation.document == Some(*id) || relation.columns.iter().any(|column| column.id == *id)
         };
         // Their positions stay, since readings count them.
-        for named in &mut self.named[before..] {
+        for named in &mut self.statement.permissions.named[before..] {
             named.take_if(|id| own(id));
         }
         bound
@@ -199,7 +243,10 @@ impl Binder<'_> {
     fn uses(&self, schema: &str) -> bool {
         let who = self.context.catalog.who();
         let mut unrestricted = who.unrestricted_tables.iter();
-        if self.view.is_some() || who.is_superuser || unrestricted.any(|t| t.schema() == schema) {
+        if self.source.view.is_some()
+            || who.is_superuser
+            || unrestricted.any(|t| t.schema() == schema)
+        {
             return true;
         }
         let access = self.context.catalog.schema_access(schema);
@@ -212,31 +259,5 @@ impl Binder<'_> {
     /// Whether the relation exists and the role may use its schema, so that an unqualified name can resolve to it.
     pub(super) fn is_in_sight(&self, name: &RelationName) -> bool {
         self.context.catalog.has_relation(name) && self.uses(name.schema())
-    }
-
-    /// Checks the read privileges of the bound statement. Fails with 42501 if the role lacks `SELECT` on something that it
-    /// reads.
-    pub(super) fn permit(&self) -> Result<Permitted> {
-        for reading in &self.readings {
-            let access = reading.relation.access();
-            let may = |column: usize| {
-                let allowed = access.allows_part(Part::Column(column), &reading.who);
-                allowed.has(Privilege::Select)
-            };
-            let named = &self.named[reading.since..];
-            let columns = reading.columns.iter().enumerate();
-            let mut own = columns
-                .filter(|(_, id)| named.contains(&Some(**id)))
-                .peekable();
-            let is_allowed = match own.peek() {
-                Some(_) => own.all(|(at, _)| may(at)),
-                // Their number tells something as well.
-                None => reading.is_written || (0..reading.columns.len()).any(may),
-            };
-            if !is_allowed {
-                return Err(reading.relation.denied());
-            }
-        }
-        Ok(Permitted(()))
     }
 }

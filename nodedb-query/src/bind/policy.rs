@@ -34,7 +34,7 @@ impl Binder<'_> {
     pub(super) fn is_guarded(&self, collection: &Collection) -> bool {
         let policies = &collection.policies;
         // The text of a view is the same for everybody.
-        if !policies.is_enabled || self.definition.is_view {
+        if !policies.is_enabled || self.definition.is_view() {
             return false;
         }
         let who = self.who();
@@ -62,7 +62,7 @@ impl Binder<'_> {
     /// Returns the condition that excludes expired rows. The list is empty if the table's rows cannot expire.
     pub(super) fn alive(&mut self, scan: &Scan) -> Result<Vec<Expr>> {
         let collection = &scan.collection;
-        if collection.expiry().is_none() || self.definition.is_view {
+        if collection.expiry().is_none() || self.definition.is_view() {
             return Ok(Vec::new());
         }
         Ok(vec![self.policy(
@@ -120,12 +120,12 @@ impl Binder<'_> {
             );
             return Err(Failure::new(SqlState::InsufficientPrivilege, message));
         }
-        if self.guarding.contains(&collection.id) {
+        if self.source.guarding.contains(&collection.id) {
             let name = &collection.name;
             let message = format!("infinite recursion detected in policy for relation \"{name}\"");
             return Err(Failure::new(SqlState::InvalidObjectDefinition, message));
         }
-        self.effects.hides_rows = true;
+        self.statement.effects.hides_rows = true;
         let who = self.who();
         let (mut permissive, mut restrictive) = (Vec::new(), Vec::new());
         let (first, second): (Vec<_>, Vec<_>) = collection
@@ -169,14 +169,14 @@ impl Binder<'_> {
         condition: &Condition,
     ) -> Result<Expr> {
         let written = nodedb_sql::parse::expression(&condition.text)?;
-        let reads = std::mem::take(&mut self.reads);
+        let reads = std::mem::take(&mut self.source.reads);
         // It is kept with names that do not depend on who reads them.
-        let path = std::mem::take(&mut self.path);
-        let policy_reads = self.policy_reads.replace(condition.reads.clone());
+        let path = std::mem::take(&mut self.source.path);
+        let policy_reads = self.source.policy_reads.replace(condition.reads.clone());
         let bound = self.existing(|binder| binder.new_policy(collection, columns, &written));
-        self.policy_reads = policy_reads;
-        self.path = path;
-        self.reads = reads;
+        self.source.policy_reads = policy_reads;
+        self.source.path = path;
+        self.source.reads = reads;
         bound
     }
 
@@ -205,25 +205,25 @@ impl Binder<'_> {
             system: Vec::new(),
             document: collection.document().map(|at| columns[at]),
         };
-        let ctes = std::mem::take(&mut self.ctes);
-        let locks_rows = std::mem::take(&mut self.effects.locks_rows);
-        let into = self.into.take();
-        self.guarding.push(collection.id);
+        let ctes = std::mem::take(&mut self.levels.ctes);
+        let locks_rows = std::mem::take(&mut self.statement.effects.locks_rows);
+        let into = self.levels.current.into.take();
+        self.source.guarding.push(collection.id);
         let bound = self.seeing(0, |binder| {
-            binder.scopes.push(Scope {
+            binder.levels.scopes.push(Scope {
                 relations: vec![own.clone()],
                 merged: Vec::new(),
             });
             let bound = binder.defining(&own, |binder| {
                 binder.clause_condition(written, "POLICY", "policy expressions")
             });
-            binder.scopes.pop();
+            binder.levels.scopes.pop();
             bound
         });
-        self.guarding.pop();
-        self.into = into;
-        self.effects.locks_rows = locks_rows;
-        self.ctes = ctes;
+        self.source.guarding.pop();
+        self.levels.current.into = into;
+        self.statement.effects.locks_rows = locks_rows;
+        self.levels.ctes = ctes;
         bound
     }
 
@@ -237,7 +237,7 @@ impl Binder<'_> {
         if !self.who().is_superuser {
             return Err(denied("table", &collection.name));
         }
-        if self.effects.locks_rows {
+        if self.statement.effects.locks_rows {
             let message = format!("cannot lock rows in relation \"{}\"", collection.name);
             return Err(Failure::new(SqlState::WrongObjectType, message));
         }
@@ -256,7 +256,7 @@ impl Binder<'_> {
         scan: &Scan,
         command: PolicyCommand,
     ) -> Result<bool> {
-        let is_read = self.has_named(&scan.columns);
+        let is_read = self.statement.permissions.has_named(&scan.columns);
         let alive = self.alive(scan)?;
         if !alive.is_empty() {
             self.guard(rel, scan, &Expr::all(alive));
@@ -336,7 +336,10 @@ pub fn stream_filter(
         return Err(Failure::new(SqlState::DatatypeMismatch, message));
     }
     // Nothing would keep such a function from being dropped or replaced.
-    if allowed.has_subquery() || binder.routines.has_called() || !binder.parameters.is_empty() {
+    if allowed.has_subquery()
+        || binder.statement.routines.has_called()
+        || !binder.statement.parameters.types.is_empty()
+    {
         let what = "a subquery, a parameter or a function that is not built in, in the filter of a change stream";
         return Err(Failure::unsupported(what));
     }

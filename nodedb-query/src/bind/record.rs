@@ -109,17 +109,20 @@ fn fields_of(row: &Expr) -> Option<std::sync::Arc<[Field]>> {
 impl Binder<'_> {
     /// Keeps the definition of a user-defined type alive for the lifetime of the bound statement.
     pub(super) fn pin_type(&mut self, data_type: DataType) {
-        if self.resolver.is_some() {
+        if self.definition.is_resolving() {
             let catalog = &self.context.catalog;
-            self.rows.used.extend(
+            self.statement.rows.used.extend(
                 data_type
                     .user_name()
                     .filter(|name| catalog.user_type(name).is_some()),
             );
         }
-        if let Some(pin) = data_type.pin().filter(|pin| !self.rows.pins.contains(pin)) {
-            nodedb_types::budget::spend(self.rows.pins.len() / 8);
-            self.rows.pins.push(pin);
+        if let Some(pin) = data_type
+            .pin()
+            .filter(|pin| !self.statement.rows.pins.contains(pin))
+        {
+            nodedb_types::budget::spend(self.statement.rows.pins.len() / 8);
+            self.statement.rows.pins.push(pin);
         }
     }
 
@@ -234,7 +237,7 @@ impl Binder<'_> {
             }
             let bound = self.expr(item)?;
             if let Expr::Unknown(Unknown::Parameter(index)) = bound {
-                self.rows.open_parameters.insert(index);
+                self.statement.rows.open_parameters.insert(index);
             }
             let bound = self.resolve_unknown(bound)?;
             fields.push(self.as_name(bound)?);
@@ -269,8 +272,8 @@ impl Binder<'_> {
             Expr::Constant(Value::Text(text), DataType::Text(None)) => {
                 Expr::Unknown(Unknown::Text(text, 0))
             }
-            Expr::Parameter(index, _) if self.rows.open_parameters.remove(&index) => {
-                self.parameters[index] = None;
+            Expr::Parameter(index, _) if self.statement.rows.open_parameters.remove(&index) => {
+                self.statement.parameters.types[index] = None;
                 Expr::Unknown(Unknown::Parameter(index))
             }
             other => other,
@@ -431,11 +434,12 @@ impl Binder<'_> {
             let found = relations.find(|r| r.is_called(schema.as_deref(), &name));
             found.map(|relation| (depth, relation.clone()))
         };
-        let Some((depth, relation)) = self.scopes.iter().rev().enumerate().find_map(find) else {
+        let Some((depth, relation)) = self.levels.scopes.iter().rev().enumerate().find_map(find)
+        else {
             return Ok(None);
         };
         // Its value would change with `ADD COLUMN`.
-        if self.defines {
+        if self.definition.is_row_expression() {
             let failure = Failure::unsupported("a whole row in the definition of a table");
             return Err(self.at(failure, written.span));
         }
@@ -450,7 +454,7 @@ impl Binder<'_> {
             ));
         }
         self.count_expressions(relation.columns.len())?;
-        self.names_all(&relation.columns);
+        self.statement.permissions.names_all(&relation.columns);
         self.record_star(&relation.columns);
         self.note_whole_row(written, &relation);
         let columns = relation.columns.iter();
@@ -490,13 +494,16 @@ impl Binder<'_> {
             .chain(right)
             .flat_map(|side| &side.relations);
         let first = relations.filter_map(|relation| relation.columns.first());
-        self.rows.nullable.extend(first.map(|column| column.id));
+        self.statement
+            .rows
+            .nullable
+            .extend(first.map(|column| column.id));
     }
 
     /// A column that is NULL exactly where an outer join found no row of the relation. `None` if that cannot happen.
     fn match_marker(&mut self, relation: &NamedRelation) -> Option<(ColumnId, DataType)> {
         let first = relation.columns.first()?.id;
-        if !self.rows.nullable.contains(&first) {
+        if !self.statement.rows.nullable.contains(&first) {
             return None;
         }
         let is_not_null = |id| {
@@ -510,10 +517,15 @@ impl Binder<'_> {
         {
             return Some((column.id, column.data_type));
         }
-        let known = self.rows.markers.iter().find(|(of, _)| *of == first);
+        let known = self
+            .statement
+            .rows
+            .markers
+            .iter()
+            .find(|(of, _)| *of == first);
         let marker = known.map(|(_, marker)| *marker).unwrap_or_else(|| {
             let marker = self.column_id();
-            self.rows.markers.push((first, marker));
+            self.statement.rows.markers.push((first, marker));
             marker
         });
         Some((marker, DataType::Bool))
@@ -523,7 +535,7 @@ impl Binder<'_> {
     /// whether an outer join found a match. `rel` may include the `WHERE` filter.
     pub(super) fn add_markers(&mut self, rel: &mut Rel) {
         match rel {
-            _ if self.rows.markers.is_empty() => {}
+            _ if self.statement.rows.markers.is_empty() => {}
             Rel::Filter { input, .. } if matches!(**input, Rel::Join { .. }) => {
                 self.add_markers(input)
             }
@@ -535,7 +547,7 @@ impl Binder<'_> {
                 let columns = relation.columns();
                 let is_own =
                     |(first, _): &mut (ColumnId, ColumnId)| columns.iter().any(|c| c.0 == *first);
-                for (_, marker) in self.rows.markers.extract_if(.., is_own) {
+                for (_, marker) in self.statement.rows.markers.extract_if(.., is_own) {
                     let kept = relation.columns().into_iter();
                     let kept = kept.map(|(id, data_type)| (id, Expr::column(id, data_type)));
                     *relation = Rel::Project {
@@ -550,7 +562,7 @@ impl Binder<'_> {
     /// Fails if the whole row of an outer join's nullable side is used where no marker column can be added to detect a
     /// missing match.
     pub(super) fn check_markers(&self) -> Result<()> {
-        match self.rows.markers.is_empty() {
+        match self.statement.rows.markers.is_empty() {
             true => Ok(()),
             false => Err(Failure::unsupported(
                 "the whole row of a relation on the nullable side of an outer join here",

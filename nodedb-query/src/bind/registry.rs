@@ -50,7 +50,7 @@ pub(super) fn unmarked(e: Expr) -> Expr {
 
 impl Binder<'_> {
     pub(super) fn registry_of(&self, e: &Expr) -> Option<Registry> {
-        match self.shown_as(e)? {
+        match self.statement.columns.shown_as(e)? {
             CatalogType::Registered(registry) => Some(registry),
             _ => None,
         }
@@ -61,9 +61,9 @@ impl Binder<'_> {
         let bound = self.expr(e)?;
         if let Some(registry) = Registry::named(name) {
             // The literal of a check must not depend on the writer's search path (S3). Only `pg_temp` needs the session.
-            let is_stored = self.routines.is_in_row_expression()
+            let is_stored = self.statement.routines.is_in_row_expression()
                 && matches!(&bound, Expr::Unknown(Unknown::Text(text, _)) if !text.contains(OWN_TEMPORARY));
-            let session_path = is_stored.then(|| std::mem::take(&mut self.path));
+            let session_path = is_stored.then(|| std::mem::take(&mut self.source.path));
             let cast = match e {
                 ast::Expr::Value(_) => {
                     self.note_object_literal(registry, e);
@@ -72,14 +72,16 @@ impl Binder<'_> {
                 _ => self.registered(bound, registry),
             };
             if let Some(path) = session_path {
-                self.path = path;
+                self.source.path = path;
             }
             return cast;
         }
-        match (name, self.shown_as(&bound)) {
+        match (name, self.statement.columns.shown_as(&bound)) {
             ("oid", Some(CatalogType::Oid)) | ("char", Some(CatalogType::Char)) => Ok(bound),
             ("oid", _) => {
-                self.show_parameter(&bound, Some(CatalogType::Oid));
+                self.statement
+                    .parameters
+                    .show_as(&bound, Some(CatalogType::Oid));
                 let number = self.convert(bound, DataType::Int8, true)?;
                 self.call(name, vec![number], Span::empty())
             }
@@ -118,9 +120,9 @@ impl Binder<'_> {
 
     /// Converts a value for assignment to a column of a catalog type such as `oid`, `name` or `regclass`.
     pub(super) fn as_catalog_type(&mut self, e: Expr, to: CatalogType) -> Result<Expr> {
-        self.show_parameter(&e, Some(to));
+        self.statement.parameters.show_as(&e, Some(to));
         match to {
-            _ if self.shown_as(&e) == Some(to) => Ok(e),
+            _ if self.statement.columns.shown_as(&e) == Some(to) => Ok(e),
             CatalogType::Registered(registry) => self.registered(e, registry),
             CatalogType::Oid | CatalogType::Char | CatalogType::Name
                 if type_of(&e).is_none_or(|from| casts_on_assignment(from, to.computed_as())) =>
@@ -134,7 +136,9 @@ impl Binder<'_> {
 
     /// Whether the text being bound is about to be stored as a definition.
     fn is_defining(&self) -> bool {
-        self.defines || self.resolver.is_some() || self.definition.is_trigger_condition
+        self.definition.is_row_expression()
+            || self.definition.is_resolving()
+            || self.definition.is_trigger_condition()
     }
 
     /// Converts a name or a number to an object identifier type such as `regclass`, where no cast is written on a literal.
@@ -166,7 +170,7 @@ impl Binder<'_> {
         must_exist: bool,
     ) -> Result<Expr> {
         // The name is looked up whenever the text is bound, so no stored value may be computed from it (C1).
-        self.definition.has_passing_constants |= matches!(e, Expr::Unknown(Unknown::Text(..)));
+        self.statement.has_passing_constants |= matches!(e, Expr::Unknown(Unknown::Text(..)));
         let oid = match (type_of(&e), e) {
             (_, Expr::Unknown(Unknown::Text(name, position)))
                 if registry == Registry::Relation && name != "-" =>
@@ -183,7 +187,7 @@ impl Binder<'_> {
                 Expr::Constant(oid, DataType::Int8)
             }
             (_, Expr::Unknown(Unknown::Text(name, _))) => {
-                let oid = Lookup::new(self.context.snapshot().along(&self.path))
+                let oid = Lookup::new(self.context.snapshot().along(&self.source.path))
                     .oid_of(registry, &name, must_exist)?;
                 Expr::Constant(oid.into(), DataType::Int8)
             }
@@ -217,7 +221,7 @@ impl Binder<'_> {
     /// Converts an object identifier such as a `regclass` to the object's name, or to its number if there is no such
     /// object. Returns other expressions unchanged.
     pub(super) fn as_name(&mut self, e: Expr) -> Result<Expr> {
-        match self.shown_as(&e) {
+        match self.statement.columns.shown_as(&e) {
             Some(CatalogType::Registered(registry) | CatalogType::AllRegistered(registry)) => {
                 self.name_in(registry, unmarked(e))
             }
@@ -254,7 +258,9 @@ impl Binder<'_> {
     ) {
         for ((_, e), registry) in items.iter().zip(before) {
             if let (Expr::Column { id, .. }, Some(registry)) = (e, registry) {
-                self.catalog_types
+                self.statement
+                    .columns
+                    .catalog_types
                     .insert(*id, CatalogType::Registered(registry));
             }
         }

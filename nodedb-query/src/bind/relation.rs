@@ -41,7 +41,7 @@ impl Binder<'_> {
             return self.file(&file.value, alias).map_err(|f| self.at(f, span));
         }
         if schema.is_none()
-            && let Some(at) = self.ctes.iter().rposition(|c| c.name == table)
+            && let Some(at) = self.levels.ctes.iter().rposition(|c| c.name == table)
         {
             return self.cte(at, alias);
         }
@@ -71,14 +71,18 @@ impl Binder<'_> {
                 self.reads(Relation::Table(collection), &scan.columns, false);
             }
             let rel = self.seen(rel, PolicyCommand::Select)?;
-            if let Some(scan) = relation.scan.as_ref().filter(|_| self.effects.locks_rows) {
+            if let Some(scan) = relation
+                .scan
+                .as_ref()
+                .filter(|_| self.statement.effects.locks_rows)
+            {
                 self.note_lockable_table(scan)?;
             }
             return Ok((rel, relation));
         }
         if let Some(view) = self.context.catalog.view(&relation) {
             let (mut rel, mut relation) = self.view(&view, alias)?;
-            if self.effects.locks_rows {
+            if self.statement.effects.locks_rows {
                 self.note_lockable_view(&view, &mut rel);
             }
             self.note_relation((name, alias), &view.name, &mut relation)?;
@@ -150,7 +154,7 @@ impl Binder<'_> {
         alias: &ast::TableAlias,
     ) -> Result<(Rel, NamedRelation)> {
         let name = fold_case(&alias.name);
-        if self.resolver.is_some() {
+        if self.definition.is_resolving() {
             // A table of that name could be created later, and would change the meaning.
             let failure =
                 Failure::unsupported(format!("FROM {} in a definition", kind.to_uppercase()));
@@ -191,8 +195,9 @@ impl Binder<'_> {
     fn check_populated(&self, table: &Collection) -> Result<()> {
         let is_empty = table.materialized.as_ref().is_some_and(|m| !m.is_populated);
         let name = &table.name;
-        let variables = self.notes.variables.as_ref();
-        let runs = self.effects.is_statement && !variables.is_some_and(|own| own.is_only_checked);
+        let variables = self.statement.variables.in_scope.as_ref();
+        let runs = self.statement.effects.is_statement
+            && !variables.is_some_and(|own| own.is_only_checked);
         if is_empty && runs && !self.who().unrestricted_tables.contains(name) {
             let message = format!("materialized view \"{name}\" has not been populated");
             return Err(
@@ -224,14 +229,15 @@ impl Binder<'_> {
                 data_type: c.data_type.unrounded(),
             })
             .collect();
-        self.relation_id()?;
+        self.statement.relation_id()?;
         for (own, c) in columns.iter().zip(found.table.columns()) {
             if let Some(shown) = c.shown_as {
-                self.catalog_types.insert(own.id, shown);
+                self.statement.columns.catalog_types.insert(own.id, shown);
             }
         }
-        self.reads_catalog = true;
-        self.effects.shows_row_counts |= columns.iter().any(|column| column.name == "n_live_tup");
+        self.statement.reads_catalog = true;
+        self.statement.effects.shows_row_counts |=
+            columns.iter().any(|column| column.name == "n_live_tup");
         let schema = found
             .name
             .split_once('.')
@@ -250,7 +256,10 @@ impl Binder<'_> {
                 vec![Expr::Constant(oid.into(), nodedb_types::DataType::Int8)],
                 sqlparser::tokenizer::Span::empty(),
             )?;
-            self.merged_values.insert(column.id, value);
+            self.statement
+                .columns
+                .merged_values
+                .insert(column.id, value);
             relation.system.push(column);
         }
         Ok((rel, relation))
@@ -279,7 +288,9 @@ impl Binder<'_> {
 
     /// Resolves a name along the search path to a schema-qualified name. The relation need not exist.
     pub(super) fn relation_name(&self, schema: Option<&str>, name: &str) -> RelationName {
-        catalog_tables::find_relation(&self.path, schema, name, |name| self.is_in_sight(name))
+        catalog_tables::find_relation(&self.source.path, schema, name, |name| {
+            self.is_in_sight(name)
+        })
     }
 
     /// Builds the 42P01 error for an unknown relation, with a suggestion of a similar name.
@@ -332,7 +343,9 @@ impl Binder<'_> {
     pub(super) fn columns_of(&mut self, collection: &Collection) -> Vec<NamedColumn> {
         let named = |c: &nodedb_types::schema::Column| {
             let id = self.column_id();
-            self.catalog_types
+            self.statement
+                .columns
+                .catalog_types
                 .extend(c.shown_as.map(|shown| (id, shown)));
             self.declare_collation(id, c.collation.as_ref());
             NamedColumn {
@@ -353,13 +366,13 @@ impl Binder<'_> {
         self.pin(&collection);
         self.note_owner(&collection.access, &collection.name);
         let (policies, who) = (&collection.policies, self.context.catalog.who());
-        self.effects.hides_rows |= policies.hold_for(&collection.access, &who);
+        self.statement.effects.hides_rows |= policies.hold_for(&collection.access, &who);
         let mut indexes = self.context.catalog.indexes_of(&collection);
         indexes.retain(|index| is_for_scans(index));
         let columns = self.columns_of(&collection);
         let name = alias.map_or_else(|| collection.name.to_string(), |a| fold_case(&a.name));
         let mut scan = Scan {
-            id: self.relation_id()?,
+            id: self.statement.relation_id()?,
             name,
             columns: columns.iter().map(|c| c.id).collect(),
             identity: std::array::from_fn(|_| self.column_id()),
@@ -380,9 +393,9 @@ impl Binder<'_> {
         relation.schema = alias.is_none().then(|| collection.name.schema().to_owned());
         relation.document = collection.document().map(|at| columns[at].id);
         // Names in index expressions are not part of the text that is bound.
-        let resolutions = self.resolutions.take();
+        let resolutions = self.definition.take_resolutions();
         scan.computed = self.computed_of(&collection, &columns)?;
-        self.resolutions = resolutions;
+        self.definition.restore_resolutions(resolutions);
         relation.scan = Some(Arc::new(scan.clone()));
         Ok((Rel::Scan(scan), relation))
     }

@@ -51,7 +51,7 @@ pub struct Origin {
 pub fn view_resolutions(view: &Arc<View>, context: &BindContext<'_>) -> Result<Vec<Resolution>> {
     let mut binder = Binder::recording(context);
     binder.query_of_view(view)?;
-    Ok(binder.resolutions.unwrap_or_default())
+    Ok(binder.definition.take_resolutions().unwrap_or_default())
 }
 
 /// Returns what each name in a row policy's condition resolves to, in binding order. Fails if the condition no longer
@@ -64,7 +64,7 @@ pub fn policy_resolutions(
     let mut binder = Binder::recording(context);
     let (scan, _) = binder.scan_of(table)?;
     binder.policy(table, &scan.columns, condition)?;
-    Ok(binder.resolutions.unwrap_or_default())
+    Ok(binder.definition.take_resolutions().unwrap_or_default())
 }
 
 /// Whether creating the view again from its text would give it another meaning. A stored view does not see columns
@@ -92,23 +92,23 @@ impl<'a> Binder<'a> {
     pub(super) fn recording(context: &'a BindContext<'a>) -> Binder<'a> {
         let mut binder = Binder::new(context, &[]);
         // The conditions that policies and expiry add to a scan are not part of the text.
-        binder.definition.is_view = true;
-        binder.resolutions = Some(Vec::new());
+        binder.definition.begin().is_view = true;
+        binder.definition.begin().resolutions = Some(Vec::new());
         binder
     }
 
     /// Records that a name resolved to `column`, `depth` query levels up. `field` is the first path step if the name refers
     /// to a field inside the column.
     pub(super) fn record_column(&mut self, depth: usize, column: ColumnId, field: Option<&String>) {
-        if let Some(resolutions) = &mut self.resolutions {
-            let scope = &self.scopes[self.scopes.len() - 1 - depth];
+        if let Some(resolutions) = self.definition.resolutions_mut() {
+            let scope = &self.levels.scopes[self.levels.scopes.len() - 1 - depth];
             resolutions.push(resolution(scope, depth, column, field));
         }
     }
 
     /// Records the columns of a `*` as if they were named one by one.
     pub(super) fn record_star(&mut self, columns: &[NamedColumn]) {
-        if self.resolutions.is_none() {
+        if self.definition.resolutions_mut().is_none() {
             return;
         }
         for column in columns {
@@ -119,13 +119,13 @@ impl<'a> Binder<'a> {
                     .flat_map(|relation| &relation.columns);
                 own.chain(scope.merged_columns()).any(|c| c.id == column.id)
             };
-            let depth = self.scopes.iter().rev().position(has_it);
+            let depth = self.levels.scopes.iter().rev().position(has_it);
             self.record_column(depth.unwrap_or(0), column.id, None);
         }
     }
 
     pub(super) fn record_join(&mut self, columns: usize) {
-        if let Some(resolutions) = &mut self.resolutions {
+        if let Some(resolutions) = self.definition.resolutions_mut() {
             resolutions.push(Resolution::Join(columns));
         }
     }

@@ -209,9 +209,9 @@ pub(super) fn string(text: &str) -> Expr {
 pub fn renamed_view(view: &Arc<View>, rename: &Rename, context: &BindContext<'_>) -> Result<View> {
     let query = parse::query(&view.query)?;
     let edits = follow(rename, Some(1), context, |binder| {
-        binder.definition.is_view = true;
-        binder.path = Arc::default();
-        binder.policy_reads = Some(view.reads.clone());
+        binder.definition.begin().is_view = true;
+        binder.source.path = Arc::default();
+        binder.source.policy_reads = Some(view.reads.clone());
         binder.query(&query).map(drop)
     })?;
     Ok(View {
@@ -231,9 +231,9 @@ pub fn renamed_condition(
     let written = parse::expression(&condition.text)?;
     let edits = follow(rename, Some(2), context, |binder| {
         let (scan, _) = binder.scan_of(table)?;
-        binder.definition.is_view = true;
-        binder.path = Arc::default();
-        binder.policy_reads = Some(condition.reads.clone());
+        binder.definition.begin().is_view = true;
+        binder.source.path = Arc::default();
+        binder.source.policy_reads = Some(condition.reads.clone());
         binder.new_policy(table, &scan.columns, &written).map(drop)
     })?;
     Ok(Condition {
@@ -268,14 +268,14 @@ fn follow(
 ) -> Result<Edits> {
     let attempt = |keeps_name| -> Result<Box<Resolver>> {
         let mut binder = Binder::new(context, &[]);
-        binder.resolver = Some(Box::new(Resolver {
+        binder.definition.begin().resolver = Some(Box::new(Resolver {
             qualifies_from,
             rename: Some(rename.clone()),
             keeps_name,
             ..Resolver::default()
         }));
         bind(&mut binder)?;
-        Ok(binder.resolver.unwrap_or_default())
+        Ok(binder.definition.take_resolver().unwrap_or_default())
     };
     match attempt(false)? {
         resolver if resolver.is_name_needed => Ok(attempt(true)?.edits),
@@ -294,9 +294,9 @@ fn renamed_reads(reads: &[(RelationName, usize)], rename: &Rename) -> Vec<(Relat
 impl Binder<'_> {
     /// Runs `bind` without recording name resolutions. Use it for text that is not part of the definition being resolved.
     pub(super) fn unresolved<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
-        let resolver = self.resolver.take();
+        let resolver = self.definition.take_resolver();
         let bound = self.without_variables(bind);
-        self.resolver = resolver;
+        self.definition.restore_resolver(resolver);
         bound
     }
 
@@ -304,8 +304,8 @@ impl Binder<'_> {
     /// table's scan.
     pub(super) fn renamed_own(&self, table: &Collection, columns: &[ColumnId]) -> Renamed {
         let rename = self
-            .resolver
-            .as_ref()
+            .definition
+            .resolver()
             .and_then(|resolver| resolver.rename.as_ref());
         let rename = rename.filter(|rename| rename.table == table.name);
         rename.map_or(Renamed::default(), |rename| Renamed {
@@ -321,7 +321,7 @@ impl Binder<'_> {
         name: &RelationName,
         relation: &mut NamedRelation,
     ) -> Result<()> {
-        let (Some(resolver), parts) = (&mut self.resolver, name_parts(written)?) else {
+        let (Some(resolver), parts) = (self.definition.resolver_mut(), name_parts(written)?) else {
             return Ok(());
         };
         let Some(at) = parts.last().map(|last| last.span.start) else {
@@ -336,7 +336,7 @@ impl Binder<'_> {
         // A new name could be that of a WITH query, or of a table of the system.
         let is_taken = own.starts_with("pg_")
             || is_system_relation(PG_CATALOG, own)
-            || self.ctes.iter().any(|cte| cte.name == own);
+            || self.levels.ctes.iter().any(|cte| cte.name == own);
         let moved = new.and_then(|rename| rename.schema.as_deref());
         let schema = moved.unwrap_or(name.schema());
         let is_needed = schema != PUBLIC || is_taken || resolver.qualifies_public;
@@ -393,7 +393,7 @@ impl Binder<'_> {
         };
         let text = value.value.clone().into_string();
         let stored = text.and_then(|text| self.stored_spelling(ObjectLiteral { registry, text }));
-        if let (Some(stored), Some(resolver)) = (stored, &mut self.resolver) {
+        if let (Some(stored), Some(resolver)) = (stored, self.definition.resolver_mut()) {
             resolver.edits.operands.insert(value.span.start, stored);
         }
     }
@@ -412,20 +412,20 @@ impl Binder<'_> {
         };
         let stored = self.stored_spelling(literal);
         let cast = ObjectLiteral::cast(&stored.unwrap_or_else(|| string(text)), registry)?;
-        let resolver = self.resolver.as_mut();
+        let resolver = self.definition.resolver_mut();
         Ok(resolver.is_some_and(|resolver| resolver.replace_literal(text, position, cast)))
     }
 
     /// The string that the definition being resolved stores for a literal, if that differs from what was written. It has
     /// the object's schema where necessary, and follows the rename of a relation.
     fn stored_spelling(&self, literal: ObjectLiteral) -> Option<Expr> {
-        let resolver = self.resolver.as_ref()?;
+        let resolver = self.definition.resolver()?;
         if literal.registry != Registry::Relation {
             let stored_path = match resolver.qualifies_public {
                 true => Arc::new(SearchPath::of(Vec::new())),
                 false => Arc::default(),
             };
-            return literal.respelled(&self.context.snapshot(), &self.path, &stored_path);
+            return literal.respelled(&self.context.snapshot(), &self.source.path, &stored_path);
         }
         let name = self.named_relation(&literal.text, 0).ok()?.1?;
         let is_renamed = |rename: &&Rename| rename.table == name && rename.column.is_none();
@@ -446,7 +446,9 @@ impl Binder<'_> {
         depth: usize,
         column: ColumnId,
     ) {
-        let (Some(resolver), Some(written)) = (&mut self.resolver, parts.get(qualifiers)) else {
+        let (Some(resolver), Some(written)) =
+            (self.definition.resolver_mut(), parts.get(qualifiers))
+        else {
             return;
         };
         let (name, given) = (fold_case(written), qualifiers.checked_sub(1));
@@ -455,16 +457,16 @@ impl Binder<'_> {
                 && (r.document == Some(column)
                     || r.columns.iter().any(|c| c.id == column && c.name == name))
         };
-        let scope = &self.scopes[self.scopes.len() - 1 - depth];
+        let scope = &self.levels.scopes[self.levels.scopes.len() - 1 - depth];
         let Some(relation) = scope.relations.iter().find(has_it) else {
             return;
         };
         let is_qualified = resolver
             .qualifies_from
-            .is_some_and(|from| self.scopes.len() >= from);
+            .is_some_and(|from| self.levels.scopes.len() >= from);
         let mut new = match given {
             None if is_qualified => resolver
-                .qualifier(relation, &self.scopes, depth)
+                .qualifier(relation, &self.levels.scopes, depth)
                 .unwrap_or_default(),
             _ => Vec::new(),
         };
@@ -491,7 +493,7 @@ impl Binder<'_> {
 
     /// Notes that a name means the whole row of a relation.
     pub(super) fn note_whole_row(&mut self, written: &Ident, relation: &NamedRelation) {
-        if let Some(resolver) = &mut self.resolver
+        if let Some(resolver) = self.definition.resolver_mut()
             && let (Some(RenamedTable::Own), Some(rename)) =
                 (relation.renamed.table, &resolver.rename)
         {
@@ -507,7 +509,9 @@ impl Binder<'_> {
         of: Option<&NamedRelation>,
         columns: &[NamedColumn],
     ) {
-        let (Some(resolver), Some(scope)) = (&mut self.resolver, self.scopes.last()) else {
+        let (Some(resolver), Some(scope)) =
+            (self.definition.resolver_mut(), self.levels.scopes.last())
+        else {
             return;
         };
         let item = |column: &NamedColumn| {
@@ -517,7 +521,7 @@ impl Binder<'_> {
                     .any(|c| c.id == column.id && c.name == column.name)
             };
             let relation = of.or_else(|| scope.relations.iter().find(has_it));
-            let qualifier = relation.and_then(|r| resolver.qualifier(r, &self.scopes, 0));
+            let qualifier = relation.and_then(|r| resolver.qualifier(r, &self.levels.scopes, 0));
             let mut parts = qualifier.unwrap_or_default();
             let new = relation.and_then(|relation| resolver.new_name(relation, column.id));
             let alias = new.is_some().then(|| ident(&column.name));
@@ -535,11 +539,11 @@ impl Binder<'_> {
     /// Binds a select list item that has no alias. If the item references a renamed column, an alias is added to keep its
     /// output name.
     pub(super) fn keeping_label<T>(&mut self, item: &Expr, bind: impl FnOnce(&mut Self) -> T) -> T {
-        let before = self.resolver.as_ref().map(|resolver| resolver.followed);
+        let before = self.definition.resolver().map(|resolver| resolver.followed);
         let bound = bind(self);
         if let Some(resolver) = self
-            .resolver
-            .as_mut()
+            .definition
+            .resolver_mut()
             .filter(|r| Some(r.followed) != before)
         {
             let label = output_name(item);
@@ -555,7 +559,7 @@ impl Binder<'_> {
 
     /// Notes the columns on which a `NATURAL` or `USING` join joins two sides.
     pub(super) fn note_join(&mut self, join: &ast::Join, sides: [&Scope; 2], names: &[String]) {
-        let Some(resolver) = &mut self.resolver else {
+        let Some(resolver) = self.definition.resolver_mut() else {
             return;
         };
         for relation in sides.iter().flat_map(|side| &side.relations) {
@@ -576,7 +580,7 @@ impl Binder<'_> {
 
     /// Records that a `GROUP BY` key refers to the select list item at the zero-based `position`.
     pub(super) fn note_group_key(&mut self, key: &Expr, position: usize) {
-        if let (Some(resolver), Expr::Identifier(name)) = (&mut self.resolver, key) {
+        if let (Some(resolver), Expr::Identifier(name)) = (self.definition.resolver_mut(), key) {
             let number = Expr::value(ast::Value::Number((position + 1).to_string(), false));
             resolver.edits.operands.insert(name.span.start, number);
         }

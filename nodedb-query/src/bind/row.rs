@@ -118,10 +118,10 @@ impl Binder<'_> {
         for item in items {
             operands.push(self.expr(item)?);
         }
-        let (expressions, bytes) = (self.expressions, budget::held());
+        let (expressions, bytes) = (self.statement.expressions, budget::held());
         let query = exact(self.inner(query)?);
         // It is copied twice below, and nested copies multiply.
-        self.count_expressions(self.expressions - expressions)?;
+        self.count_expressions(self.statement.expressions - expressions)?;
         budget::reserve(2 * budget::held().saturating_sub(bytes));
         if query.columns.len() != items.len() {
             let what = match query.columns.len() > items.len() {

@@ -25,10 +25,11 @@ use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
 use self::limit::Limits;
-use super::aggregate::{Around, Grouping};
+use super::aggregate::Grouping;
 use super::name::{Scope, fold_case};
 use super::sequence::called_last;
 use super::set::{expanded, no_columns};
+use super::state::Nesting;
 use super::{Binder, array, common_type_of, type_of, unsized_type};
 
 pub(super) use self::limit::with_limit;
@@ -46,23 +47,23 @@ impl Binder<'_> {
             return self.locking_subquery(query);
         }
         refuse_clauses(query)?;
-        let before = self.ctes.len();
-        let into = self.into.take();
+        let before = self.levels.ctes.len();
+        let into = self.levels.current.into.take();
         if let Some(with) = &query.with {
             self.with(with)?;
         }
-        self.into = into;
+        self.levels.current.into = into;
         let bound = self.without_sets(|binder| binder.query_body(query));
         let bound = bound.and_then(|bound| {
             self.check_unnamed(before)?;
             Ok(bound)
         });
-        self.ctes.truncate(before);
+        self.levels.ctes.truncate(before);
         bound
     }
 
     fn query_body(&mut self, query: &ast::Query) -> Result<Query> {
-        let into = self.into.take();
+        let into = self.levels.current.into.take();
         let order = order_items(query.order_by.as_ref())?;
         let limits = self.limits(query)?;
         let tail = Tail {
@@ -71,11 +72,11 @@ impl Binder<'_> {
         };
         let bound = match &*query.body {
             ast::SetExpr::Select(select) => {
-                self.into = into;
+                self.levels.current.into = into;
                 self.select(select, &tail)?
             }
             ast::SetExpr::Query(inner) if order.is_empty() => {
-                self.into = into;
+                self.levels.current.into = into;
                 self.query(inner)?
             }
             body => {
@@ -91,23 +92,19 @@ impl Binder<'_> {
             }
         };
         let bound = self.limited(bound, limits)?;
-        Ok(match self.calls.sequences || self.calls.routines {
-            true => called_last(bound),
-            false => bound,
-        })
+        Ok(
+            match self.statement.calls.sequences || self.statement.calls.routines {
+                true => called_last(bound),
+                false => bound,
+            },
+        )
     }
 
     /// Binds a nested query. It can reference the enclosing queries, but has its own grouping and window state.
     pub(super) fn inner(&mut self, query: &ast::Query) -> Result<Query> {
-        let grouping = self.grouping.take();
-        self.around.push(Around {
-            scopes: self.scopes.len(),
-            grouping,
-        });
-        let windows = self.windows.take();
+        self.levels.push(Nesting::Subquery);
         let bound = self.query(query);
-        self.grouping = self.around.pop().and_then(|around| around.grouping);
-        self.windows = windows;
+        self.levels.pop();
         bound
     }
 
@@ -200,7 +197,7 @@ impl Binder<'_> {
         {
             self.unite_collations(*id, [*of_left, *of_right]);
             if let Some(shown) = l.shown_as.filter(|shown| r.shown_as == Some(*shown)) {
-                self.catalog_types.insert(*id, shown);
+                self.statement.columns.catalog_types.insert(*id, shown);
             }
         }
         let shown = columns
@@ -210,7 +207,7 @@ impl Binder<'_> {
                 let column = ResultColumn {
                     name: c.name.clone(),
                     data_type: *data_type,
-                    shown_as: self.catalog_types.get(id).copied(),
+                    shown_as: self.statement.columns.catalog_types.get(id).copied(),
                     source: Default::default(),
                 };
                 (*id, column)
@@ -293,10 +290,10 @@ impl Binder<'_> {
     pub(super) fn values(&mut self, values: &ast::Values) -> Result<Query> {
         let width = values.rows.first().map_or(0, |row| row.content.len());
         let mut rows = Vec::with_capacity(values.rows.len());
-        self.scopes.push(Scope::default());
+        self.levels.scopes.push(Scope::default());
         for row in &values.rows {
             if row.content.len() != width {
-                self.scopes.pop();
+                self.levels.scopes.pop();
                 return Err(Failure::new(
                     SqlState::SyntaxError,
                     "VALUES lists must all be the same length",
@@ -310,19 +307,25 @@ impl Binder<'_> {
             match bound {
                 Ok(row) => rows.push(row),
                 Err(failure) => {
-                    self.scopes.pop();
+                    self.levels.scopes.pop();
                     return Err(failure);
                 }
             }
         }
-        self.scopes.pop();
+        self.levels.scopes.pop();
         let mut columns = Vec::new();
         for i in 0..width {
             let data_type = common_type_of("VALUES", rows.iter().map(|r: &Vec<Expr>| &r[i]))?;
             let id = self.column_id();
             self.inherit_collation(id, rows.iter().map(|row| &row[i]));
-            let shown = self.shown_in_common(&mut rows.iter().map(|row| &row[i]));
-            self.catalog_types.extend(shown.map(|shown| (id, shown)));
+            let shown = self
+                .statement
+                .columns
+                .shown_in_common(&mut rows.iter().map(|row| &row[i]));
+            self.statement
+                .columns
+                .catalog_types
+                .extend(shown.map(|shown| (id, shown)));
             columns.push((id, data_type));
         }
         for row in &mut rows {
@@ -338,7 +341,7 @@ impl Binder<'_> {
                 let column = ResultColumn {
                     name: format!("column{}", i + 1),
                     data_type: *data_type,
-                    shown_as: self.catalog_types.get(id).copied(),
+                    shown_as: self.statement.columns.catalog_types.get(id).copied(),
                     source: Default::default(),
                 };
                 (*id, column)
@@ -352,28 +355,26 @@ impl Binder<'_> {
 
     fn select(&mut self, select: &ast::Select, tail: &Tail<'_>) -> Result<Query> {
         refuse_select_clauses(select)?;
-        let grouping = self.grouping.take();
-        let windows = self.windows.take();
-        let gaps = self.gaps.take();
-        self.scopes.push(Scope::default());
+        self.levels.push(Nesting::Select);
+        self.levels.scopes.push(Scope::default());
         let bound = self
             .define_windows(&select.named_window)
             .and_then(|around| {
                 let bound = self.select_body(select, tail);
-                self.named_windows = around;
+                self.levels.current.named_windows = around;
                 bound
             });
-        self.scopes.pop();
-        self.grouping = grouping;
-        self.windows = windows;
-        match std::mem::replace(&mut self.gaps, gaps) {
-            Some(_) if bound.is_ok() => Err(super::gaps::not_grouped()),
+        self.levels.scopes.pop();
+        let has_unfilled_gaps = self.levels.current.gaps.is_some();
+        self.levels.pop();
+        match bound {
+            Ok(_) if has_unfilled_gaps => Err(super::gaps::not_grouped()),
             _ => bound,
         }
     }
 
     fn select_body(&mut self, select: &ast::Select, tail: &Tail<'_>) -> Result<Query> {
-        let into = self.into.take();
+        let into = self.levels.current.into.take();
         let from = self.from(&select.from)?;
         let sole_scan = match &from {
             Some(Rel::Scan(scan)) => Some(scan.clone()),
@@ -390,20 +391,20 @@ impl Binder<'_> {
                 predicate,
             };
         }
-        self.grouping = Some(Grouping::default());
-        self.windows = Some(Vec::new());
+        self.levels.current.grouping = Some(Grouping::default());
+        self.levels.current.windows = Some(Vec::new());
 
-        self.into = into;
-        let around = self.sets.replace(Vec::new());
+        self.levels.current.into = into;
+        let around = self.levels.current.sets.replace(Vec::new());
         let items = self.select_list(&select.projection);
-        let sets = std::mem::replace(&mut self.sets, around).unwrap_or_default();
+        let sets = std::mem::replace(&mut self.levels.current.sets, around).unwrap_or_default();
         let mut items = items?;
         let grouped = self.group_by(&select.group_by, &mut items, &sets)?;
         let having = match &select.having {
             Some(e) => {
-                let windows = self.windows.take();
+                let windows = self.levels.current.windows.take();
                 let condition = self.clause_condition(e, "HAVING", "HAVING");
-                self.windows = windows;
+                self.levels.current.windows = windows;
                 Some(condition?)
             }
             None => None,
@@ -425,8 +426,8 @@ impl Binder<'_> {
         let mut keys = self.order_keys(tail.order, &items)?;
 
         self.add_markers(&mut rel);
-        let mut windows = self.windows.take().unwrap_or_default();
-        let aggregates = self.grouping.take().unwrap_or_default();
+        let mut windows = self.levels.current.windows.take().unwrap_or_default();
+        let aggregates = self.levels.current.grouping.take().unwrap_or_default();
         let is_grouped = grouped.is_some()
             || having.is_some()
             || !aggregates.calls.is_empty()
@@ -434,7 +435,7 @@ impl Binder<'_> {
         if is_grouped {
             let above = windows.iter().map(|(id, _)| *id);
             let mut known: Vec<ColumnId> = above.chain(sets.iter().map(|(id, _)| *id)).collect();
-            let mut gaps = self.gaps.take();
+            let mut gaps = self.levels.current.gaps.take();
             known.extend(gaps.iter().flat_map(|gaps| gaps.columns()));
             let registries: Vec<_> = items.iter().map(|(_, e)| self.registry_of(e)).collect();
             let mut every: Vec<&mut Expr> = items.iter_mut().map(|(_, e)| e).collect();
@@ -518,7 +519,7 @@ impl Binder<'_> {
     /// Binds a select list and returns each item's name and expression. Wildcards are expanded, and unknown types are
     /// resolved.
     pub(super) fn select_list(&mut self, items: &[ast::SelectItem]) -> Result<Vec<(String, Expr)>> {
-        let into = self.into.take().unwrap_or_default();
+        let into = self.levels.current.into.take().unwrap_or_default();
         let mut list = Vec::new();
         for item in items {
             match item {
@@ -539,7 +540,7 @@ impl Binder<'_> {
                 }
                 ast::SelectItem::Wildcard(options) => {
                     refuse_wildcard_options(options)?;
-                    let scope = self.scopes.last().cloned().unwrap_or_default();
+                    let scope = self.levels.scopes.last().cloned().unwrap_or_default();
                     if scope.relations.is_empty() {
                         return Err(Failure::new(
                             SqlState::SyntaxError,
@@ -549,7 +550,7 @@ impl Binder<'_> {
                     let columns = scope.star();
                     self.note_star(options.wildcard_token.0.span, None, &columns);
                     self.record_star(&columns);
-                    self.names_all(&columns);
+                    self.statement.permissions.names_all(&columns);
                     for c in columns {
                         list.push((c.name.clone(), self.value_of(&c, false)));
                     }
@@ -564,7 +565,11 @@ impl Binder<'_> {
                         list.extend(fields);
                         continue;
                     }
-                    let own = self.scopes.last().map_or(&[][..], |scope| &scope.relations);
+                    let own = self
+                        .levels
+                        .scopes
+                        .last()
+                        .map_or(&[][..], |scope| &scope.relations);
                     let called = own
                         .iter()
                         .filter(|r| r.is_called(schema.as_deref(), &relation));
@@ -585,7 +590,7 @@ impl Binder<'_> {
                     let found = found.clone();
                     self.note_star(options.wildcard_token.0.span, Some(&found), &found.columns);
                     self.record_star(&found.columns);
-                    self.names_all(&found.columns);
+                    self.statement.permissions.names_all(&found.columns);
                 }
                 other => {
                     return Err(Failure::unsupported(format!("the select item \"{other}\"")));
@@ -679,9 +684,9 @@ impl Binder<'_> {
             .collect();
         let mut keys = Vec::new();
         for item in order {
-            self.scopes.push(Scope::default());
+            self.levels.scopes.push(Scope::default());
             let bound = self.order_expr(&item.expr, &items);
-            self.scopes.pop();
+            self.levels.scopes.pop();
             let (expr, found) = bound?;
             if !found {
                 return Err(Failure::unsupported(

@@ -123,7 +123,7 @@ impl Binder<'_> {
         if column.is_generated {
             return Err(generated(not_default(), &column.name));
         }
-        match (column.identity, self.overriding) {
+        match (column.identity, self.statement.overriding) {
             (None, _) => Ok(true),
             (Some(_), Some(Overriding::User)) => Ok(false),
             (Some(Identity::Always), None) => Err(always_generated(not_default(), &column.name)

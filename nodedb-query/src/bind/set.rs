@@ -26,6 +26,7 @@ use sqlparser::tokenizer::Span;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope, fold_case};
 use super::populate::Populate;
+use super::state::Nesting;
 use super::{Binder, type_of};
 
 /// Applies set-returning calls to a relation, repeating each input row for every value that the calls produce.
@@ -75,16 +76,16 @@ pub(super) fn expanded(rel: Rel, mut calls: Vec<(ColumnId, SetCall)>) -> Rel {
 impl Binder<'_> {
     /// Binds a part of a select list in which set-returning functions are not allowed.
     pub(super) fn without_sets<T>(&mut self, f: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
-        let sets = self.sets.take();
+        let sets = self.levels.current.sets.take();
         let bound = f(self);
-        self.sets = sets;
+        self.levels.current.sets = sets;
         bound
     }
 
     /// Binds a set-returning call in a select list. Returns a reference to the column that will hold its values.
     pub(super) fn set_call(&mut self, name: &str, call: &ast::Function) -> Result<Expr> {
         let span = call.name.span();
-        if self.sets.is_none() {
+        if self.levels.current.sets.is_none() {
             let failure = Failure::unsupported("a set-returning function here")
                 .with_hint("Call it in FROM or in the select list.");
             return Err(self.at(failure, span));
@@ -114,7 +115,11 @@ impl Binder<'_> {
         let returns = bound.returns;
         let id = self.column_id();
         self.inherit_collation(id, &bound.arguments);
-        self.sets.get_or_insert_with(Vec::new).push((id, bound));
+        self.levels
+            .current
+            .sets
+            .get_or_insert_with(Vec::new)
+            .push((id, bound));
         let value = Expr::column(id, returns);
         match name {
             "unnest" => self.convert(value, element, true),
@@ -150,7 +155,7 @@ impl Binder<'_> {
     /// Builds the set-returning call that unnests an array, and returns it with the element type. The elements of an
     /// `int2vector` are produced as text.
     pub(super) fn unnested(&mut self, array: Expr) -> Result<(SetCall, DataType)> {
-        match self.shown_as(&array) {
+        match self.statement.columns.shown_as(&array) {
             Some(CatalogType::Numbers(element)) => {
                 let space = Expr::Constant(Value::Text(" ".to_owned()), DataType::Text(None));
                 let call = self.set_parts("string_to_table", vec![array, space])?;
@@ -294,7 +299,7 @@ impl Binder<'_> {
             let what = format!("{function}(…) WITH ORDINALITY");
             return Err(self.at(Failure::unsupported(what), span));
         }
-        self.relation_id()?;
+        self.statement.relation_id()?;
         if function == super::cells::ARRAY_CELLS {
             return self.array_cells(arguments, alias);
         }
@@ -364,7 +369,9 @@ impl Binder<'_> {
             | "json_array_elements"
             | "json_array_elements_text" => "value".to_owned(),
             ANCESTORS => {
-                self.catalog_types
+                self.statement
+                    .columns
+                    .catalog_types
                     .insert(column, CatalogType::Registered(Registry::Relation));
                 "relid".to_owned()
             }
@@ -401,7 +408,7 @@ impl Binder<'_> {
         with_ordinality: bool,
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
-        self.relation_id()?;
+        self.statement.relation_id()?;
         let (mut calls, mut shown) = (Vec::new(), Vec::new());
         let mut columns = Vec::with_capacity(arrays.len());
         let mut lengths = Vec::with_capacity(arrays.len());
@@ -527,13 +534,11 @@ impl Binder<'_> {
     /// Binds an argument of a function in `FROM`. References to other `FROM` items become outer references, as in a lateral
     /// subquery.
     pub(super) fn beside(&mut self, e: &ast::Expr) -> Result<Expr> {
-        let grouping = self.grouping.take();
-        let windows = self.windows.take();
-        self.scopes.push(Scope::default());
+        self.levels.push(Nesting::Operand);
+        self.levels.scopes.push(Scope::default());
         let bound = self.expr(e);
-        self.scopes.pop();
-        self.grouping = grouping;
-        self.windows = windows;
+        self.levels.scopes.pop();
+        self.levels.pop();
         bound
     }
 

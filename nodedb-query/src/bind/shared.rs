@@ -64,8 +64,8 @@ impl Binder<'_> {
 
     pub(super) fn count_expressions(&mut self, count: usize) -> Result<()> {
         budget::spend(count);
-        self.expressions += count;
-        if self.expressions <= STATEMENT_EXPANSION_MAX + self.context.text.len() {
+        self.statement.expressions += count;
+        if self.statement.expressions <= STATEMENT_EXPANSION_MAX + self.context.text.len() {
             return Ok(());
         }
         let message = "the statement expands to too many expressions";

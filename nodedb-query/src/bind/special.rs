@@ -46,14 +46,19 @@ impl Binder<'_> {
             (DataType::Array(element), Some(items)) => self.array_of(items, element)?,
             _ => self.expr(e)?,
         };
-        self.show_parameter(&bound, shown);
+        self.statement.parameters.show_as(&bound, shown);
         self.check_cast(&bound, to, span)?;
         let mut cast = self.convert(bound, to, true)?;
         if let Some(domain) = declared.domain {
             return self.in_domain(cast, domain);
         }
         // A cast of a catalog's type to the type that it is computed as changes what clients see.
-        if self.shown_as(&cast).is_some_and(|seen| Some(seen) != shown) {
+        if self
+            .statement
+            .columns
+            .shown_as(&cast)
+            .is_some_and(|seen| Some(seen) != shown)
+        {
             cast = Expr::Cast {
                 operand: Box::new(cast),
                 to,
@@ -61,7 +66,7 @@ impl Binder<'_> {
             };
         }
         if let Some(own @ (CatalogType::Name | CatalogType::Numbers(_))) = shown
-            && self.shown_as(&cast) != shown
+            && self.statement.columns.shown_as(&cast) != shown
         {
             return self.call(own.catalog_name(), vec![cast], span);
         }
@@ -418,7 +423,7 @@ impl Binder<'_> {
             true => DataType::Float8,
             false => DataType::Bool,
         };
-        let known = self.extras.get(&scan.id).and_then(|extras| {
+        let known = self.statement.extras.get(&scan.id).and_then(|extras| {
             extras
                 .iter()
                 .find(|e| e.function == function && e.index.id == index.id && e.query == query)
@@ -427,13 +432,17 @@ impl Binder<'_> {
             Some(extra) => extra.column,
             None => {
                 let column = self.column_id();
-                self.extras.entry(scan.id).or_default().push(Extra {
-                    column,
-                    index,
-                    function,
-                    query,
-                    on_column: position,
-                });
+                self.statement
+                    .extras
+                    .entry(scan.id)
+                    .or_default()
+                    .push(Extra {
+                        column,
+                        index,
+                        function,
+                        query,
+                        on_column: position,
+                    });
                 column
             }
         };
@@ -446,7 +455,8 @@ impl Binder<'_> {
     }
 
     fn is_local(&self, relation: &str) -> bool {
-        self.scopes
+        self.levels
+            .scopes
             .last()
             .is_some_and(|s| s.relations.iter().any(|r| r.name == relation))
     }
@@ -463,7 +473,7 @@ impl Binder<'_> {
             && let Some(relation) = self.relation_in_scope(None, &fold_case(ident))
         {
             let relation = relation.clone();
-            self.names_all(&relation.columns);
+            self.statement.permissions.names_all(&relation.columns);
             return Ok((relation, None));
         }
         let span = target.start();
@@ -477,6 +487,7 @@ impl Binder<'_> {
             ));
         };
         let owner = self
+            .levels
             .scopes
             .iter()
             .rev()

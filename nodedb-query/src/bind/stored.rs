@@ -48,15 +48,16 @@ pub fn rebound(
         ..context.clone()
     };
     let mut binder = Binder::new(&context, &[]);
-    (binder.path, binder.definition.is_view) = (Arc::default(), true);
+    binder.source.path = Arc::default();
+    binder.definition.begin().is_view = true;
     let scan = match place {
         Place::Row(table, _) | Place::Policy(table, _) => Some(binder.scan_of(table)?),
         _ => None,
     };
-    binder.resolver = Some(Resolver::qualifying(None));
+    binder.definition.begin().resolver = Some(Resolver::qualifying(None));
     if let Place::View(view) = place {
         let query = parse::query(definition)?;
-        binder.policy_reads = Some(view.reads.clone());
+        binder.source.policy_reads = Some(view.reads.clone());
         let columns = binder.query(&query)?.columns;
         let types = columns.iter().map(|(_, column)| column.data_type).collect();
         return Ok((types, binder.relabeled(&query, link)));
@@ -67,13 +68,13 @@ pub fn rebound(
             (binder.over_tree(table, &relation, &written)?, to)
         }
         (Place::Policy(table, condition), Some((scan, _))) => {
-            binder.policy_reads = Some(condition.reads.clone());
+            binder.source.policy_reads = Some(condition.reads.clone());
             (binder.new_policy(table, &scan.columns, &written)?, None)
         }
         (Place::Default(to), _) => (binder.stored_default(definition)?, Some(to)),
         (Place::When(table), _) => {
             let (_, scope) = binder.versions(table)?;
-            binder.scopes.push(scope);
+            binder.levels.scopes.push(scope);
             (binder.expr(&written)?, Some(DataType::Bool))
         }
         (Place::Constraint(of), _) => {
@@ -91,8 +92,8 @@ impl Binder<'_> {
     /// Records an enum or row literal in the definition being resolved. `position` is its position in the text, or 0 if
     /// unknown.
     pub(super) fn note_literal(&mut self, position: u32, value: &Value, of: DataType) {
-        if self.resolver.is_some() && of.needs_definition() {
-            self.rows.literals.push((position, value.clone()));
+        if self.definition.is_resolving() && of.needs_definition() {
+            self.statement.rows.literals.push((position, value.clone()));
         }
     }
 
@@ -108,7 +109,13 @@ impl Binder<'_> {
             }
             None
         });
-        found.retain(|at| self.rows.literals.iter().all(|(noted, _)| noted != at));
+        found.retain(|at| {
+            self.statement
+                .rows
+                .literals
+                .iter()
+                .all(|(noted, _)| noted != at)
+        });
         found.first().copied().filter(|_| found.len() == 1)
     }
 
@@ -118,7 +125,7 @@ impl Binder<'_> {
         link: &dyn Fn(DataType) -> Option<DataType>,
     ) -> Result<String> {
         let mut changed = Vec::new();
-        for (position, value) in &self.rows.literals {
+        for (position, value) in &self.statement.rows.literals {
             let Some((old, new)) = value
                 .data_type_hint()
                 .and_then(|old| Some((old, link(old)?)))

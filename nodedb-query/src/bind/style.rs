@@ -20,7 +20,7 @@ const TEXT: DataType = DataType::Text(None);
 
 impl Binder<'_> {
     fn formats(&self) -> Formats {
-        match self.definition.has_default_formats {
+        match self.source.has_default_formats {
             true => Formats::default(),
             false => self.context.session.style.formats,
         }
@@ -34,17 +34,17 @@ impl Binder<'_> {
     }
 
     pub(super) fn in_default_formats<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
-        let before = std::mem::replace(&mut self.definition.has_default_formats, true);
+        let before = std::mem::replace(&mut self.source.has_default_formats, true);
         let bound = bind(self);
-        self.definition.has_default_formats = before;
+        self.source.has_default_formats = before;
         bound
     }
 
     /// Runs `bind` for the text of a view or policy that is already stored. Name resolutions are not recorded meanwhile.
     pub(super) fn existing<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
-        let before = std::mem::replace(&mut self.definition.is_existing, true);
+        let before = std::mem::replace(&mut self.source.is_existing, true);
         let bound = self.unresolved(bind);
-        self.definition.is_existing = before;
+        self.source.is_existing = before;
         bound
     }
 
@@ -60,11 +60,12 @@ impl Binder<'_> {
         of: DataType,
     ) -> Result<Value> {
         let in_zone = |zone| parse_in(text, &of, &Style::in_zone(zone));
-        let is_stored = self.definition.is_stored;
+        let is_stored = self.source.is_stored;
         // Outside of a query or a write, a stored definition may be a new one that is being checked.
-        let may_be_new =
-            self.defines || self.resolver.is_some() || is_stored && !self.effects.is_statement;
-        if self.definition.is_existing || !may_be_new {
+        let may_be_new = self.definition.is_row_expression()
+            || self.definition.is_resolving()
+            || is_stored && !self.statement.effects.is_statement;
+        if self.source.is_existing || !may_be_new {
             return match is_stored || self.is_in_resolved_body() {
                 true => in_zone(TimeZone::default()),
                 false => parse_in(text, &of, &self.style()),
@@ -83,8 +84,8 @@ impl Binder<'_> {
         let is_replaced = own.as_ref().is_ok_and(|value| {
             let mut fixed = String::new();
             format_in(value, &Style::in_zone(style.zone.clone()), &mut fixed);
-            self.resolver
-                .as_mut()
+            self.definition
+                .resolver_mut()
                 .is_some_and(|resolver| resolver.replace_literal(text, position, string(&fixed)))
         });
         if is_same || is_replaced {

@@ -41,7 +41,7 @@ impl Binder<'_> {
             return Err(Failure::new(SqlState::AmbiguousColumn, message));
         }
         // It needs the privilege to read the whole table.
-        self.names_all(&relation.columns);
+        self.statement.permissions.names_all(&relation.columns);
         let value = match (listed(relation), &relation.scan) {
             (Some(column), _) => self.value_of(&column, depth > 0),
             (None, Some(scan)) => self.of_scan(scan, name, depth > 0)?,
@@ -90,7 +90,10 @@ impl Binder<'_> {
     pub(super) fn new_system_column(&mut self, name: &str) -> NamedColumn {
         let id = self.column_id();
         if name == TABLEOID {
-            self.catalog_types.insert(id, CatalogType::Oid);
+            self.statement
+                .columns
+                .catalog_types
+                .insert(id, CatalogType::Oid);
         }
         NamedColumn {
             name: name.to_owned(),

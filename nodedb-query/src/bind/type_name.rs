@@ -68,7 +68,8 @@ impl Binder<'_> {
         let (schema, name, _) = schema_and_name(written)?;
         let catalog = self.context.catalog.clone();
         // A stored definition was allowed to name it.
-        let is_stored = self.path.is_of_definitions() || self.rows.is_in_definition;
+        let is_stored =
+            self.source.path.is_of_definitions() || self.statement.rows.is_in_definition;
         if let Some(schema) = schema.as_deref().filter(|_| !is_stored) {
             self.may_use(schema)?;
         }
@@ -77,15 +78,16 @@ impl Binder<'_> {
             (is_relation || catalog.user_type(name).is_some())
                 && (is_stored || self.may_use(name.schema()).is_ok())
         };
-        let name = self.path.find(schema.as_deref(), &name, exists);
+        let name = self.source.path.find(schema.as_deref(), &name, exists);
         if let Some(found) = catalog.user_type(&name) {
-            if let (Some(resolver), None) = (&mut self.resolver, schema) {
+            if let (Some(resolver), None) = (self.definition.resolver_mut(), schema) {
                 let parts = vec![ident(name.schema()), ident(&name)];
                 resolver.edits.names.insert(written.span().start, parts);
             }
-            self.rows
+            self.statement
+                .rows
                 .used
-                .extend(self.resolver.is_some().then_some(name));
+                .extend(self.definition.is_resolving().then_some(name));
             return Ok(Some(found.declared()));
         }
         let row = match (catalog.collection(&name), catalog.view(&name)) {
@@ -93,7 +95,7 @@ impl Binder<'_> {
             (_, Some(view)) => RowType::of_view(&view)?,
             _ => return Ok(None),
         };
-        if self.defines || self.resolver.is_some() {
+        if self.definition.is_row_expression() || self.definition.is_resolving() {
             return Err(Failure::unsupported(
                 "the row type of a table in a definition",
             ));
@@ -115,7 +117,7 @@ impl Binder<'_> {
             }
             _ => return Err(undefined(name, &types)),
         };
-        if self.defines {
+        if self.definition.is_row_expression() {
             return Err(Failure::unsupported(format!(
                 "{name}() in the definition of a table"
             )));

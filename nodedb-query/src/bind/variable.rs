@@ -75,13 +75,11 @@ pub struct VariableUse {
     pub field: Option<usize>,
 }
 
-/// The binder's information about a statement's parameters, apart from their types.
+/// The binder's state for the variables of a routine.
 #[derive(Default)]
-pub(super) struct ParameterNotes {
-    /// The parameters that were used where any type is accepted, before their own type was inferred.
-    pub untyped: Vec<usize>,
+pub(super) struct VariableState {
     /// The routine's variables in scope. `None` outside a routine, and while a stored definition is being bound.
-    pub variables: Option<Arc<Variables>>,
+    pub in_scope: Option<Arc<Variables>>,
     /// The variable that supplies each parameter, if the statement is in a routine.
     pub uses: Vec<VariableUse>,
     /// The parameter that is a [`Shape::TriggerArguments`].
@@ -176,22 +174,22 @@ pub fn no_record_field(name: &str, field: &str) -> Failure {
 impl Binder<'_> {
     /// Runs `bind` with the routine's variables hidden. Stored definitions must not see them.
     pub(super) fn without_variables<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
-        let variables = self.notes.variables.take();
-        let was_stored = std::mem::replace(&mut self.definition.is_stored, true);
+        let variables = self.statement.variables.in_scope.take();
+        let was_stored = std::mem::replace(&mut self.source.is_stored, true);
         let bound = bind(self);
-        self.definition.is_stored = was_stored;
-        self.notes.variables = variables;
+        self.source.is_stored = was_stored;
+        self.statement.variables.in_scope = variables;
         bound
     }
 
     pub(super) fn is_variable(&self, parts: &[String]) -> bool {
-        let variables = self.notes.variables.as_ref();
+        let variables = self.statement.variables.in_scope.as_ref();
         variables.is_some_and(|all| all.find(parts).is_some())
     }
 
     /// Resolves a name as a routine variable. Returns `None` if the name should be resolved as a column instead.
     pub(super) fn variable(&mut self, written: &[Ident]) -> Result<Option<Expr>> {
-        let Some(variables) = self.notes.variables.clone() else {
+        let Some(variables) = self.statement.variables.in_scope.clone() else {
             return Ok(None);
         };
         let parts: Vec<String> = written.iter().map(fold_case).collect();
@@ -221,9 +219,13 @@ impl Binder<'_> {
 
     /// In a stored body, an argument gets its routine's name where a later column could hide it.
     fn note_variable(&mut self, written: &[Ident], variable: &Variable, has_field: bool) {
-        let has_relations = self.scopes.iter().any(|scope| !scope.relations.is_empty());
+        let has_relations = self
+            .levels
+            .scopes
+            .iter()
+            .any(|scope| !scope.relations.is_empty());
         let is_bare = written.len() == 1 + usize::from(has_field);
-        if let (Some(resolver), Some(label)) = (&mut self.resolver, &variable.label)
+        if let (Some(resolver), Some(label)) = (self.definition.resolver_mut(), &variable.label)
             && resolver.qualifies_public
             && has_relations
             && is_bare
@@ -235,7 +237,7 @@ impl Binder<'_> {
 
     /// Resolves `$n` as a routine variable. Returns `None` outside a routine.
     pub(super) fn numbered_variable(&mut self, name: &str) -> Result<Option<Expr>> {
-        let Some(variables) = self.notes.variables.clone() else {
+        let Some(variables) = self.statement.variables.in_scope.clone() else {
             return Ok(None);
         };
         let parts = [name.to_owned()];
@@ -253,7 +255,7 @@ impl Binder<'_> {
         label: Option<&str>,
         name: &str,
     ) -> Result<Option<Vec<(String, Expr)>>> {
-        let variables = self.notes.variables.clone();
+        let variables = self.statement.variables.in_scope.clone();
         let Some(variables) = variables.filter(|_| self.relation_in_scope(label, name).is_none())
         else {
             return Ok(None);
@@ -304,7 +306,7 @@ impl Binder<'_> {
 
     /// Whether an expression is an array whose subscripts start at 0.
     pub(super) fn starts_at_zero(&self, e: &Expr) -> bool {
-        matches!(e, Expr::Parameter(index, _) if self.notes.from_zero == Some(*index))
+        matches!(e, Expr::Parameter(index, _) if self.statement.variables.from_zero == Some(*index))
     }
 
     /// Binds a call that returns a subscript of a zero-based array (`TG_ARGV`), such as `array_position`. Subtracts 1 from
@@ -318,9 +320,9 @@ impl Binder<'_> {
         if arguments.len() > 2 {
             return Err(Failure::unsupported("a search in TG_ARGV from a position"));
         }
-        let from_zero = self.notes.from_zero.take();
+        let from_zero = self.statement.variables.from_zero.take();
         let from_one = self.call(name, arguments, span);
-        self.notes.from_zero = from_zero;
+        self.statement.variables.from_zero = from_zero;
         let one = Expr::Constant(Value::Int4(1), DataType::Int4);
         self.call("-", vec![from_one?, one], span)
     }
@@ -337,7 +339,12 @@ impl Binder<'_> {
             (Shape::Value(data_type), None) => Ok(self.parameter_for(slot, None, data_type)),
             (Shape::TriggerArguments, None) => {
                 let texts = self.parameter_for(slot, None, DataType::Array(Element::Text(None)));
-                self.notes.from_zero = self.notes.uses.iter().position(|used| used.slot == slot);
+                self.statement.variables.from_zero = self
+                    .statement
+                    .variables
+                    .uses
+                    .iter()
+                    .position(|used| used.slot == slot);
                 Ok(texts)
             }
             (Shape::Registered(registry), None) => {
@@ -350,13 +357,16 @@ impl Binder<'_> {
     fn parameter_for(&mut self, slot: usize, field: Option<usize>, data_type: DataType) -> Expr {
         let data_type = data_type.unrounded();
         self.pin_type(data_type);
-        let (uses, wanted) = (&mut self.notes.uses, VariableUse { slot, field });
+        let (uses, wanted) = (
+            &mut self.statement.variables.uses,
+            VariableUse { slot, field },
+        );
         budget::spend(uses.len());
         let known = uses.iter().position(|used| *used == wanted);
         let index = known.unwrap_or(uses.len());
         if known.is_none() {
             uses.push(wanted);
-            self.parameters.push(Some(data_type));
+            self.statement.parameters.types.push(Some(data_type));
         }
         Expr::Parameter(index, data_type)
     }

@@ -27,21 +27,21 @@ pub fn view_of(
 ) -> Result<View> {
     for qualifies_from in [Some(1), None] {
         let mut binder = Binder::recording(context);
-        binder.resolver = Some(Resolver::qualifying(qualifies_from));
+        binder.definition.begin().resolver = Some(Resolver::qualifying(qualifies_from));
         let columns = columns_of(&mut binder, query, names)?;
         stored_query(query)?;
         let view = Arc::new(View {
             id: CollectionId(0),
             name: name.clone(),
-            query: binder.resolver.unwrap_or_default().edits.text(query),
+            query: binder.definition.take_edits().text(query),
             columns,
-            reads: binder.reads,
+            reads: binder.source.reads,
             comments: Default::default(),
             access: Default::default(),
             options: Default::default(),
             triggers: Vec::new(),
         });
-        if view_resolutions(&view, context).ok() == binder.resolutions {
+        if view_resolutions(&view, context).ok() == binder.definition.take_resolutions() {
             return Ok(Arc::unwrap_or_clone(view));
         }
     }
@@ -58,7 +58,7 @@ fn columns_of(
     let bound = binder.query(query)?;
     binder.check_markers()?;
     let bound = binder.show_names(bound)?;
-    if !binder.parameters.is_empty() {
+    if !binder.statement.parameters.types.is_empty() {
         let message = "there is no parameter $1";
         return Err(Failure::new(SqlState::UndefinedParameter, message));
     }
@@ -82,7 +82,7 @@ fn columns_of(
 /// Binds a view's query against the current catalog, and returns the types of its columns.
 pub fn view_types(view: &Arc<View>, context: &BindContext<'_>) -> Result<Vec<DataType>> {
     let mut binder = Binder::new(context, &[]);
-    binder.definition.is_view = true;
+    binder.definition.begin().is_view = true;
     let bound = binder.query_of_view(view)?;
     let bound = binder.show_names(bound)?;
     Ok(bound.columns.iter().map(|(_, c)| c.data_type).collect())
@@ -100,25 +100,28 @@ impl Binder<'_> {
         view: &Arc<View>,
         bind: impl FnOnce(&mut Self) -> Result<T>,
     ) -> Result<T> {
-        let ctes = std::mem::take(&mut self.ctes);
-        let reads = std::mem::take(&mut self.reads);
-        let path = std::mem::take(&mut self.path);
-        let policy_reads = self.policy_reads.take();
+        let ctes = std::mem::take(&mut self.levels.ctes);
+        let reads = std::mem::take(&mut self.source.reads);
+        let path = std::mem::take(&mut self.source.path);
+        let policy_reads = self.source.policy_reads.take();
         let lends =
             usize::from(!view.options.is_invoker() && !view.access.is_owned_by(&self.who()));
-        self.effects.lending_views += lends;
-        self.effects.hides_rows |= lends > 0 && view.options.is_barrier();
+        self.statement.effects.lending_views += lends;
+        self.statement.effects.hides_rows |= lends > 0 && view.options.is_barrier();
         self.note_owner(&view.access, &view.name);
-        self.effects.view.get_or_insert_with(|| view.name.clone());
-        let around = self.view.replace(view.clone());
+        self.statement
+            .effects
+            .view
+            .get_or_insert_with(|| view.name.clone());
+        let around = self.source.view.replace(view.clone());
         let bind = |binder: &mut Self| binder.seeing(0, bind);
         let bound = self.existing(|binder| binder.nested(bind));
-        self.view = around;
-        self.effects.lending_views -= lends;
-        self.policy_reads = policy_reads;
-        self.path = path;
-        self.reads = reads;
-        self.ctes = ctes;
+        self.source.view = around;
+        self.statement.effects.lending_views -= lends;
+        self.source.policy_reads = policy_reads;
+        self.source.path = path;
+        self.source.reads = reads;
+        self.levels.ctes = ctes;
         bound
     }
 
@@ -127,7 +130,7 @@ impl Binder<'_> {
         view: &Arc<View>,
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
-        self.relation_id()?;
+        self.statement.relation_id()?;
         let width = self.width_in_view(&view.name, view.columns.len());
         let bound = self.query_of_view(view)?;
         if bound.columns.len() != view.columns.len() {
@@ -154,9 +157,9 @@ impl Binder<'_> {
 
     /// Notes that the definition names a relation without reading it, as in `nextval('s')`.
     pub(super) fn depend_on(&mut self, relation: RelationName) {
-        let is_known = self.reads.iter().any(|(name, _)| *name == relation);
+        let is_known = self.source.reads.iter().any(|(name, _)| *name == relation);
         if !is_known && relation.schema() != PG_CATALOG {
-            self.reads.push((relation, 0));
+            self.source.reads.push((relation, 0));
         }
     }
 
@@ -170,12 +173,19 @@ impl Binder<'_> {
                 .map(|(_, width)| *width)
         };
         // System tables cannot be dropped or changed.
-        match self.reads.iter_mut().find(|(name, _)| name == relation) {
+        match self
+            .source
+            .reads
+            .iter_mut()
+            .find(|(name, _)| name == relation)
+        {
             Some((_, known)) => *known = width,
-            None if relation.schema() != PG_CATALOG => self.reads.push((relation.clone(), width)),
+            None if relation.schema() != PG_CATALOG => {
+                self.source.reads.push((relation.clone(), width))
+            }
             None => {}
         }
-        let reads = match (&self.policy_reads, &self.view) {
+        let reads = match (&self.source.policy_reads, &self.source.view) {
             (Some(reads), _) => known(reads),
             (None, Some(view)) => known(&view.reads),
             (None, None) => None,

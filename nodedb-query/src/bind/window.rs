@@ -12,7 +12,8 @@ use sqlparser::ast::{self, Spanned};
 use super::frame::exclusion;
 use super::name::fold_case;
 use super::select::sort_key;
-use super::{Binder, Clause, common_type_of, type_of};
+use super::state::Clause;
+use super::{Binder, common_type_of, type_of};
 
 pub(super) fn kind(name: &str) -> Option<WindowKind> {
     Some(match name {
@@ -61,10 +62,16 @@ impl Binder<'_> {
         &mut self,
         definitions: &[ast::NamedWindowDefinition],
     ) -> Result<Vec<(String, ast::WindowSpec)>> {
-        let around = std::mem::take(&mut self.named_windows);
+        let around = std::mem::take(&mut self.levels.current.named_windows);
         for ast::NamedWindowDefinition(name, definition) in definitions {
             let name = fold_case(name);
-            if self.named_windows.iter().any(|(known, _)| *known == name) {
+            if self
+                .levels
+                .current
+                .named_windows
+                .iter()
+                .any(|(known, _)| *known == name)
+            {
                 return Err(Failure::new(
                     SqlState::WindowingError,
                     format!("window \"{name}\" is already defined"),
@@ -74,14 +81,19 @@ impl Binder<'_> {
                 ast::NamedWindowExpr::WindowSpec(spec) => self.complete(spec)?,
                 ast::NamedWindowExpr::NamedWindow(other) => self.named_window(other)?.clone(),
             };
-            self.named_windows.push((name, spec));
+            self.levels.current.named_windows.push((name, spec));
         }
         Ok(around)
     }
 
     fn named_window(&self, name: &ast::Ident) -> Result<&ast::WindowSpec> {
         let wanted = fold_case(name);
-        let found = self.named_windows.iter().find(|(name, _)| *name == wanted);
+        let found = self
+            .levels
+            .current
+            .named_windows
+            .iter()
+            .find(|(name, _)| *name == wanted);
         found.map(|(_, spec)| spec).ok_or_else(|| {
             let failure = Failure::new(
                 SqlState::UndefinedObject,
@@ -129,14 +141,14 @@ impl Binder<'_> {
 
     pub(super) fn window_call(&mut self, name: &str, call: &ast::Function) -> Result<Expr> {
         let span = call.name.span();
-        let Some(windows) = self.windows.take() else {
-            return Err(self.at(not_allowed(self.clause), span));
+        let Some(windows) = self.levels.current.windows.take() else {
+            return Err(self.at(not_allowed(self.levels.current.clause), span));
         };
         // Inside its parts another window call is refused.
-        let around = std::mem::replace(&mut self.clause, Clause::Window);
+        let around = std::mem::replace(&mut self.levels.current.clause, Clause::Window);
         let bound = self.window_parts(name, call).map_err(|f| self.at(f, span));
-        self.clause = around;
-        self.windows = Some(windows);
+        self.levels.current.clause = around;
+        self.levels.current.windows = Some(windows);
         let bound = bound?;
         let returns = bound.returns;
         let id = self.column_id();
@@ -145,7 +157,11 @@ impl Binder<'_> {
             .arguments
             .first()
             .is_some_and(super::collation::is_key);
-        self.windows.get_or_insert_with(Vec::new).push((id, bound));
+        self.levels
+            .current
+            .windows
+            .get_or_insert_with(Vec::new)
+            .push((id, bound));
         let value = Expr::column(id, returns);
         Ok(if is_key {
             super::collation::text_of_key(value)
@@ -192,7 +208,7 @@ impl Binder<'_> {
             let (kind, arguments, returns) = self.window_function(name, call)?;
             (kind, arguments, None, returns)
         };
-        self.clause = Clause::Named("window definitions");
+        self.levels.current.clause = Clause::Named("window definitions");
         let partition = spec
             .partition_by
             .iter()

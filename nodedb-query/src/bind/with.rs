@@ -145,12 +145,12 @@ impl Binder<'_> {
             columns,
             rows: None,
         });
-        self.effects.parts.push(Part {
+        self.statement.effects.parts.push(Part {
             command,
             template,
             placeholder,
         });
-        self.effects.parts.len() - 1
+        self.statement.effects.parts.len() - 1
     }
 
     /// Combines the main statement with the parts that run before it. Locking queries whose result is never read are
@@ -158,7 +158,7 @@ impl Binder<'_> {
     pub(super) fn with_earlier_parts(&mut self, main: Template) -> Template {
         let mut parts = Vec::new();
         // From the last, because dropping a part drops its references to earlier ones.
-        while let Some(part) = self.effects.parts.pop() {
+        while let Some(part) = self.statement.effects.parts.pop() {
             if part.command != Command::Select || Arc::strong_count(&part.placeholder) > 1 {
                 parts.push(part);
             }
@@ -189,16 +189,16 @@ impl Binder<'_> {
     }
 
     fn with_parts(&mut self, with: &ast::With, may_write: bool) -> Result<usize> {
-        self.with_clauses += 1;
-        let first = self.ctes.len();
+        self.statement.with_clauses += 1;
+        let first = self.levels.ctes.len();
         for table in &with.cte_tables {
             let name = fold_case(&table.alias.name);
-            if self.ctes[first..].iter().any(|cte| cte.name == name) {
+            if self.levels.ctes[first..].iter().any(|cte| cte.name == name) {
                 let failure = Failure::new(
                     SqlState::DuplicateAlias,
                     format!("WITH query name \"{name}\" specified more than once"),
                 );
-                self.ctes.truncate(first);
+                self.levels.ctes.truncate(first);
                 return Err(self.at(failure, table.alias.name.span));
             }
             let names = table.alias.columns.iter();
@@ -206,7 +206,7 @@ impl Binder<'_> {
             let body = match written_in(&table.query) {
                 Some(statement) => {
                     if !may_write {
-                        self.ctes.truncate(first);
+                        self.levels.ctes.truncate(first);
                         return Err(Failure::new(
                             SqlState::FeatureNotSupported,
                             "WITH clause containing a data-modifying statement must be at the top level",
@@ -217,8 +217,8 @@ impl Binder<'_> {
                 None if with.recursive => CteBody::Recursive(Arc::new((*table.query).clone())),
                 None => CteBody::Query(Arc::new((*table.query).clone())),
             };
-            budget::spend(self.ctes.len());
-            self.ctes.push(Cte {
+            budget::spend(self.levels.ctes.len());
+            self.levels.ctes.push(Cte {
                 // What writes is bound already.
                 named: matches!(body, CteBody::Part(_)),
                 name,
@@ -227,9 +227,9 @@ impl Binder<'_> {
                 // Under RECURSIVE a query sees the whole list, itself included.
                 visible: match with.recursive {
                     true => first + with.cte_tables.len(),
-                    false => self.ctes.len(),
+                    false => self.levels.ctes.len(),
                 },
-                scopes: self.scopes.len(),
+                scopes: self.levels.scopes.len(),
             });
         }
         Ok(with.cte_tables.len())
@@ -240,13 +240,13 @@ impl Binder<'_> {
             let what = "MERGE not supported in WITH query";
             return Err(Failure::new(SqlState::FeatureNotSupported, what));
         }
-        let before = self.ctes.len();
+        let before = self.levels.ctes.len();
         if let Some(with) = &query.with {
             self.with(with)?;
         }
         let bound = self.write(statement);
         let checked = self.check_unnamed(before);
-        self.ctes.truncate(before);
+        self.levels.ctes.truncate(before);
         let bound = bound?;
         checked?;
         Ok(self.add_part(bound))
@@ -255,7 +255,7 @@ impl Binder<'_> {
     /// Returns a query that reads the result of the statement's earlier part at `index`. `name` appears in `EXPLAIN` and in
     /// messages.
     pub(super) fn rows_of_part(&mut self, name: &str, index: usize) -> Result<Query> {
-        let part = &self.effects.parts[index];
+        let part = &self.statement.effects.parts[index];
         let rows = part.placeholder.clone();
         if rows.columns.is_empty() && part.command != Command::Select {
             let message = format!("WITH query \"{name}\" does not have a RETURNING clause");
@@ -264,7 +264,9 @@ impl Binder<'_> {
         let mut columns = Vec::new();
         for column in &rows.columns {
             let id = self.column_id();
-            self.catalog_types
+            self.statement
+                .columns
+                .catalog_types
                 .extend(column.shown_as.map(|shown| (id, shown)));
             columns.push((id, column.clone()));
         }
@@ -286,7 +288,7 @@ impl Binder<'_> {
         query: Query,
         template: impl FnOnce(&mut Self, Query) -> Result<Template>,
     ) -> Result<Query> {
-        let mut ctes = self.ctes.iter();
+        let mut ctes = self.levels.ctes.iter();
         let is_in_step = ctes.any(|cte| matches!(cte.body, CteBody::Working(..)));
         if is_in_step || !query.rel.outer_columns().is_empty() {
             let what = "locking rows in a subquery that refers to an outer query";
@@ -297,7 +299,7 @@ impl Binder<'_> {
         let index = self.add_part((Command::Select, template, columns));
         let rows = self.rows_of_part(name, index)?;
         for (inner, (id, _)) in ids.iter().zip(&rows.columns) {
-            self.note_field(*id, self.fields.contains(inner));
+            self.note_field(*id, self.statement.columns.fields.contains(inner));
         }
         Ok(rows)
     }
@@ -306,6 +308,7 @@ impl Binder<'_> {
     /// binding its first reference.
     pub(super) fn computed_once(&mut self, at: usize, query: Query) -> Result<Query> {
         let last = self
+            .statement
             .effects
             .parts
             .last()
@@ -314,12 +317,16 @@ impl Binder<'_> {
         let rows = match &query.rel {
             // The query itself has the locking clause.
             Rel::Virtual { table, .. } if is_last(&table.table) => query,
-            _ => self.computed_first(&self.ctes[at].name.clone(), query, |binder, mut query| {
-                binder.attach_extras(&mut query.rel);
-                Ok(Template::Query(Box::new(query), None))
-            })?,
+            _ => self.computed_first(
+                &self.levels.ctes[at].name.clone(),
+                query,
+                |binder, mut query| {
+                    binder.statement.attach_extras(&mut query.rel);
+                    Ok(Template::Query(Box::new(query), None))
+                },
+            )?,
         };
-        self.ctes[at].body = CteBody::Part(self.effects.parts.len() - 1);
+        self.levels.ctes[at].body = CteBody::Part(self.statement.effects.parts.len() - 1);
         Ok(rows)
     }
 }

@@ -126,7 +126,7 @@ type BoundWrite = (Command, Template, Vec<ResultColumn>);
 impl Binder<'_> {
     pub(super) fn insert(&mut self, insert: &ast::Insert) -> Result<BoundWrite> {
         let (columns, overriding) = extension::insert_columns(&insert.columns);
-        self.overriding = overriding;
+        self.statement.overriding = overriding;
         refuse_insert_clauses(insert)?;
         let ast::TableObject::TableName(name) = &insert.table else {
             return Err(Failure::unsupported(
@@ -136,12 +136,12 @@ impl Binder<'_> {
         let alias = insert.table_alias.as_ref().map(|a| fold_case(&a.alias));
         let target = self.target(name, alias, (Command::Insert, false))?;
         let (scan, collection) = (&target.scan, target.scan.collection.clone());
-        self.scopes.push(Scope::default());
+        self.levels.scopes.push(Scope::default());
         let parts = target
             .leading_columns()
             .is_none()
             .then(|| self.inserted_parts(columns, insert.source.as_deref(), &collection));
-        self.scopes.pop();
+        self.levels.scopes.pop();
         let parts = parts.transpose()?.flatten();
         let (mut targets, fields) = match target.leading_columns() {
             _ if let Some((targets, _)) = &parts => (targets.clone(), vec![None; targets.len()]),
@@ -192,7 +192,7 @@ impl Binder<'_> {
         let returned = insert.returning.as_deref();
         let (returning, shown) = self.returning(returned, target.scope(), scan)?;
         self.read_through_views(&target);
-        let is_read = self.has_named(&scan.columns);
+        let is_read = self.statement.permissions.has_named(&scan.columns);
         let policies = self.as_writer_of(&target, |binder| {
             binder.row_checks(&collection, &scan.columns, PolicyCommand::Insert, is_read)
         })?;
@@ -322,7 +322,7 @@ impl Binder<'_> {
         match &mut template.kind {
             WriteKind::Rows { .. } => {}
             WriteKind::Query { query, .. } | WriteKind::Merge { query, .. } => {
-                self.attach_extras(&mut query.rel);
+                self.statement.attach_extras(&mut query.rel);
             }
             WriteKind::Change {
                 rel,
@@ -332,10 +332,10 @@ impl Binder<'_> {
                 key,
                 ..
             } => {
-                if let Some(extras) = self.extras.get(&scan.id) {
+                if let Some(extras) = self.statement.extras.get(&scan.id) {
                     scan.extras.clone_from(extras);
                 }
-                self.attach_extras(rel);
+                self.statement.attach_extras(rel);
                 let condition = instantiate::own_condition(rel, scan, assignments.as_deref());
                 let condition = condition.filter(|_| *alone);
                 *key = condition.and_then(|all| access::FixedKey::of(scan, &all.conjuncts()));
@@ -424,7 +424,7 @@ impl Binder<'_> {
             && query.limit_clause.is_none()
             && query.fetch.is_none();
         let ast::SetExpr::Values(values) = &*query.body else {
-            self.into = Some(document::types_into(collection, targets, fields));
+            self.levels.current.into = Some(document::types_into(collection, targets, fields));
             let query = exact_columns(self.query(query)?, self);
             return Ok(Source::Query(Box::new(query)));
         };
@@ -432,7 +432,7 @@ impl Binder<'_> {
             let query = exact_columns(self.query(query)?, self);
             return Ok(Source::Query(Box::new(query)));
         }
-        self.scopes.push(Scope::default());
+        self.levels.scopes.push(Scope::default());
         let rows = values
             .rows
             .iter()
@@ -449,7 +449,7 @@ impl Binder<'_> {
                 Ok(values)
             })
             .collect::<Result<Vec<Vec<Expr>>>>();
-        self.scopes.pop();
+        self.levels.scopes.pop();
         let rows = rows?;
         if rows.iter().any(|row| row.len() != rows[0].len()) {
             return Err(Failure::new(

@@ -43,9 +43,9 @@ const RATCHETS: &[Ratchet] = &[
         keyword: "struct",
         unit: "fields",
         measure: fields,
-        size_max: 45,
+        size_max: 42,
         large: 20,
-        large_count_max: 5,
+        large_count_max: 4,
         fix: "move fields that change together into a struct of their own",
     },
 ];

@@ -71,7 +71,11 @@ impl Binder<'_> {
             return failed(SqlState::AmbiguousColumn, message);
         }
         // Any name may be a field of a document, which then goes before an aggregate of that name.
-        let relations = self.scopes.last().map_or(&[][..], |s| &s.relations[..]);
+        let relations = self
+            .levels
+            .scopes
+            .last()
+            .map_or(&[][..], |s| &s.relations[..]);
         let has_fields = relations.iter().any(|r| r.document.is_some());
         let is_field = has_fields && self.check_key(&select_list[first].1, &[]).is_err();
         Ok((!is_field).then_some(first))
@@ -81,17 +85,29 @@ impl Binder<'_> {
     fn check_key(&self, key: &Expr, set_calls: &[(ColumnId, SetCall)]) -> Result<()> {
         let used = level::named_columns(std::iter::once(key));
         let is_used = |id: &ColumnId| used.contains(id);
-        let mut grouping = self.grouping.iter();
+        let mut grouping = self.levels.current.grouping.iter();
         let has_aggregate = grouping.any(|grouping| {
             grouping.calls.iter().any(|(id, _)| is_used(id))
                 || grouping.asked.iter().any(|(id, _)| is_used(id))
         });
-        let mut filled = self.gaps.iter().flat_map(|gaps| gaps.columns());
+        let mut filled = self
+            .levels
+            .current
+            .gaps
+            .iter()
+            .flat_map(|gaps| gaps.columns());
         if has_aggregate || filled.any(|id| is_used(&id)) {
             let message = "aggregate functions are not allowed in GROUP BY";
             return Err(Failure::new(SqlState::GroupingError, message));
         }
-        if self.windows.iter().flatten().any(|(id, _)| is_used(id)) {
+        if self
+            .levels
+            .current
+            .windows
+            .iter()
+            .flatten()
+            .any(|(id, _)| is_used(id))
+        {
             let message = "window functions are not allowed in GROUP BY";
             return Err(Failure::new(SqlState::WindowingError, message));
         }

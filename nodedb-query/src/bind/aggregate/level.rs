@@ -29,14 +29,13 @@ impl Binder<'_> {
         let used = named_columns(list);
         let has_one = |scope| columns_of(scope).any(|id| used.contains(&id));
         // An aggregate inside the call counts as a column of its query.
-        let has_call = |around: &&Around| {
-            let mut calls = around.grouping.iter().flat_map(|grouping| &grouping.calls);
-            calls.any(|(id, _)| used.contains(id))
+        let has_call = |(_, grouping): &(usize, &Grouping)| {
+            grouping.calls.iter().any(|(id, _)| used.contains(id))
         };
-        let of_call = self.around.iter().rfind(has_call);
-        let of_call = of_call.and_then(|around| around.scopes.checked_sub(1));
-        let owner = self.scopes.iter().rposition(has_one).max(of_call)?;
-        (owner + 1 < self.scopes.len()).then_some(owner)
+        let of_call = self.levels.outer_groupings().rfind(has_call);
+        let of_call = of_call.and_then(|(scopes, _)| scopes.checked_sub(1));
+        let owner = self.levels.scopes.iter().rposition(has_one).max(of_call)?;
+        (owner + 1 < self.levels.scopes.len()).then_some(owner)
     }
 
     /// Rewrites an aggregate call so that it belongs to the outer query whose scope is `owner`. Returns that query's list
@@ -46,7 +45,7 @@ impl Binder<'_> {
         owner: usize,
         call: &mut AggregateCall,
     ) -> Result<Option<&mut Grouping>> {
-        let own: Vec<ColumnId> = columns_of(&self.scopes[owner]).collect();
+        let own: Vec<ColumnId> = columns_of(&self.levels.scopes[owner]).collect();
         let order = call.order.iter_mut().map(|key| &mut key.expr);
         for e in call
             .arguments
@@ -62,8 +61,7 @@ impl Binder<'_> {
                 _ => None,
             });
         }
-        let around = self.around.iter_mut().find(|around| around.scopes > owner);
-        let grouping = around.and_then(|around| around.grouping.as_mut());
+        let grouping = self.levels.outer_grouping_mut(owner);
         let used = named_columns(call.expressions());
         let mut calls = grouping.iter().flat_map(|grouping| &grouping.calls);
         if calls.any(|(id, _)| used.contains(id)) {

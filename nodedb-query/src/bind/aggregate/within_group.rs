@@ -11,6 +11,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::{self, Spanned};
 
 use crate::bind::select::sort_key;
+use crate::bind::state::Nesting;
 use crate::bind::{Binder, record, type_of};
 
 /// What the final function needs besides the array.
@@ -53,11 +54,11 @@ impl Binder<'_> {
             _ => {}
         }
         // The direct arguments have one value for a group, but no aggregates either.
-        let (grouping, windows) = (self.grouping.take(), self.windows.take());
+        self.levels.push(Nesting::Operand);
         let direct = self
             .plain_arguments(call)
             .and_then(|list| self.exprs(&list));
-        (self.grouping, self.windows) = (grouping, windows);
+        self.levels.pop();
         let mut finish = Finish {
             direct: direct?,
             ..Finish::default()

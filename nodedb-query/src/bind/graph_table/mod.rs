@@ -25,11 +25,12 @@ use nodedb_types::{DataType, Failure, Result, Value};
 use sqlparser::ast;
 
 use super::Binder;
-use super::aggregate::{Around, Grouping};
+use super::aggregate::Grouping;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope};
 use super::property_graph::{ElementRows, NamedGraph};
 use super::set::no_columns;
+use super::state::Nesting;
 use pattern::{Branch, Hop, Kind, Mentions, Pattern, Variable};
 use walk::OpenWalk;
 
@@ -75,7 +76,7 @@ impl Binder<'_> {
         if with_ordinality {
             return Err(Failure::unsupported("GRAPH_TABLE WITH ORDINALITY"));
         }
-        if self.effects.locks_rows {
+        if self.statement.effects.locks_rows {
             return Err(Failure::unsupported("a locking clause with GRAPH_TABLE"));
         }
         let mut graph = self.property_graph(&written.graph)?;
@@ -112,14 +113,12 @@ impl Binder<'_> {
 
     /// Binds something with a scope of its own, like a subquery.
     fn in_pattern<T>(&mut self, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
-        let (scopes, grouping) = (self.scopes.len(), self.grouping.take());
-        self.around.push(Around { scopes, grouping });
-        let (windows, into, gaps) = (self.windows.take(), self.into.take(), self.gaps.take());
-        self.scopes.push(Scope::default());
+        let scopes = self.levels.scopes.len();
+        self.levels.push(Nesting::Pattern);
+        self.levels.scopes.push(Scope::default());
         let bound = self.without_sets(|binder| binder.nested(bind));
-        self.scopes.truncate(scopes);
-        (self.windows, self.into, self.gaps) = (windows, into, gaps);
-        self.grouping = self.around.pop().and_then(|around| around.grouping);
+        self.levels.scopes.truncate(scopes);
+        self.levels.pop();
         bound
     }
 
@@ -133,7 +132,7 @@ impl Binder<'_> {
         let mut relation = named(name.to_owned(), columns, None)?;
         relation.merged = relation.columns.iter().map(|column| column.id).collect();
         relation.scan = scan.cloned().map(Arc::new);
-        if let Some(scope) = self.scopes.last_mut() {
+        if let Some(scope) = self.levels.scopes.last_mut() {
             scope.relations.push(relation);
         }
         Ok(())
@@ -150,7 +149,7 @@ impl Binder<'_> {
             };
         }
         let id = self.column_id();
-        self.merged_values.insert(id, value);
+        self.statement.columns.merged_values.insert(id, value);
         NamedColumn {
             name,
             id,
@@ -205,7 +204,7 @@ impl Binder<'_> {
             self.declare_path(all, branch, path, &mut parts)?;
         }
         conditions.extend(self.element_conditions(all, &parts)?);
-        self.grouping = Some(Grouping::default());
+        self.levels.current.grouping = Some(Grouping::default());
         if let Some(condition) = &all.written.condition {
             conditions.extend(
                 self.clause_condition(condition, "WHERE", "WHERE")?
@@ -213,7 +212,7 @@ impl Binder<'_> {
             );
         }
         let items = self.select_list(&all.written.columns)?;
-        let calls = self.grouping.take().unwrap_or_default();
+        let calls = self.levels.current.grouping.take().unwrap_or_default();
         group::refuse_single_use(
             &parts,
             conditions.iter().chain(items.iter().map(|(_, e)| e)),

@@ -12,9 +12,10 @@ use sqlparser::ast;
 
 use super::pattern::{Branch, Hop};
 use super::{Match, Parts, columns_in, filtered, scan_of};
+use crate::bind::Binder;
 use crate::bind::name::NamedColumn;
 use crate::bind::property_graph::ElementRows;
-use crate::bind::{Binder, Clause};
+use crate::bind::state::Clause;
 
 /// A graph walk under construction, to which more output arrays can be added.
 pub(super) struct OpenWalk {
@@ -181,9 +182,9 @@ impl Binder<'_> {
     }
 
     fn cost(&mut self, written: &ast::Expr) -> Result<Expr> {
-        let around = std::mem::replace(&mut self.clause, Clause::Named("COST"));
+        let around = std::mem::replace(&mut self.levels.current.clause, Clause::Named("COST"));
         let cost = self.typed_into(written, Some(&DataType::Float8));
-        self.clause = around;
+        self.levels.current.clause = around;
         match cost? {
             cost if is_number(cost.data_type()) || self.is_field(&cost) => {
                 self.coerce(cost, DataType::Float8)

@@ -174,8 +174,8 @@ impl Binder<'_> {
         arguments: &[FunctionArg],
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
-        self.relation_id()?;
-        if let (Some(resolver), [only]) = (&mut self.resolver, &name_parts(name)?[..]) {
+        self.statement.relation_id()?;
+        if let (Some(resolver), [only]) = (self.definition.resolver_mut(), &name_parts(name)?[..]) {
             let parts = vec![ident(PG_CATALOG), ident(algorithm.name)];
             resolver.edits.names.insert(only.span.start, parts);
         }
@@ -257,7 +257,7 @@ impl Binder<'_> {
         let (schema, name) = relation_name(arguments.literal("graph")?.unwrap_or_default())?;
         let graph = self.graph_named(schema.as_deref(), &name)?;
         if let (Some(resolver), Some(ast::Expr::Value(literal))) =
-            (&mut self.resolver, arguments.0.get("graph"))
+            (self.definition.resolver_mut(), arguments.0.get("graph"))
         {
             let name = qualified(&resolver.name_afterwards(graph.definition.name()));
             let text = ast::Expr::value(ast::Value::SingleQuotedString(name));

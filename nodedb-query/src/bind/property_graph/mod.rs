@@ -14,9 +14,10 @@ use nodedb_expr::rel::Rel;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
+use super::Binder;
 use super::from::named;
 use super::name::{NamedRelation, Scope};
-use super::{Binder, Clause};
+use super::state::Clause;
 
 pub use define::graph_of;
 
@@ -91,10 +92,10 @@ impl Binder<'_> {
             let asked = graph
                 .system_time
                 .clone()
-                .or_else(|| binder.effects.system_time.clone());
-            let around = std::mem::replace(&mut binder.effects.system_time, asked);
+                .or_else(|| binder.statement.effects.system_time.clone());
+            let around = std::mem::replace(&mut binder.statement.effects.system_time, asked);
             let table = binder.table(&query.table, query.alias.as_ref());
-            binder.effects.system_time = around;
+            binder.statement.effects.system_time = around;
             let (rel, relation) = table?;
             let identity = relation.scan.as_ref().map(|scan| scan.identity[3]);
             binder.over_element(relation, |binder| {
@@ -128,32 +129,35 @@ impl Binder<'_> {
         graph: &PropertyGraph,
         bind: impl FnOnce(&mut Self) -> Result<T>,
     ) -> Result<T> {
-        let ctes = std::mem::take(&mut self.ctes);
-        let reads = std::mem::take(&mut self.reads);
-        let path = std::mem::take(&mut self.path);
-        let policy_reads = self.policy_reads.replace(graph.view.reads.clone());
-        let locks_rows = std::mem::take(&mut self.effects.locks_rows);
+        let ctes = std::mem::take(&mut self.levels.ctes);
+        let reads = std::mem::take(&mut self.source.reads);
+        let path = std::mem::take(&mut self.source.path);
+        let policy_reads = self.source.policy_reads.replace(graph.view.reads.clone());
+        let locks_rows = std::mem::take(&mut self.statement.effects.locks_rows);
         let bound = self.unresolved(|binder| binder.nested(|binder| binder.seeing(0, bind)));
-        self.effects.locks_rows = locks_rows;
-        self.policy_reads = policy_reads;
-        self.path = path;
-        self.reads = reads;
-        self.ctes = ctes;
+        self.statement.effects.locks_rows = locks_rows;
+        self.source.policy_reads = policy_reads;
+        self.source.path = path;
+        self.source.reads = reads;
+        self.levels.ctes = ctes;
         bound
     }
 
     /// Binds expressions over one row of an element table.
     fn over_element<T>(&mut self, relation: NamedRelation, bind: impl FnOnce(&mut Self) -> T) -> T {
-        self.scopes.push(Scope {
+        self.levels.scopes.push(Scope {
             relations: vec![relation],
             merged: Vec::new(),
         });
-        let clause = std::mem::replace(&mut self.clause, Clause::Named("property expressions"));
-        let sets = self.sets.take();
+        let clause = std::mem::replace(
+            &mut self.levels.current.clause,
+            Clause::Named("property expressions"),
+        );
+        let sets = self.levels.current.sets.take();
         let bound = bind(self);
-        self.sets = sets;
-        self.clause = clause;
-        self.scopes.pop();
+        self.levels.current.sets = sets;
+        self.levels.current.clause = clause;
+        self.levels.scopes.pop();
         bound
     }
 }

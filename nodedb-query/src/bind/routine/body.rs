@@ -167,21 +167,21 @@ pub(super) fn resolved(
     let mut binder = Binder::new(context, &[]);
     let callee = binder.callee(Arc::new(routine.clone()), Actual::default())?;
     let variables = Variables::of_arguments(&routine.name, callee.inputs());
-    binder.notes.variables = Some(Arc::new(variables));
-    binder.resolver = Some(Resolver::with_every_schema());
+    binder.statement.variables.in_scope = Some(Arc::new(variables));
+    binder.definition.begin().resolver = Some(Resolver::with_every_schema());
     bind_statement(&mut binder, statement)?;
     let requires = &mut routine.requires;
-    requires.routines.extend(binder.routines.named());
+    requires.routines.extend(binder.statement.routines.named());
     requires
         .relations
-        .extend(binder.reads.into_iter().map(|(name, _)| name));
-    requires.relations.extend(binder.rows.used);
+        .extend(binder.source.reads.into_iter().map(|(name, _)| name));
+    requires.relations.extend(binder.statement.rows.used);
     if requires.relations.iter().any(|name| name.is_temporary()) {
         return Err(Failure::unsupported(
             "a temporary table in an unquoted function body",
         ));
     }
-    Ok(binder.resolver.unwrap_or_default().edits.text(statement))
+    Ok(binder.definition.take_edits().text(statement))
 }
 
 /// Binds the stored statements of an unquoted routine body, and adds the routines that they call to `binder`.
@@ -192,10 +192,14 @@ pub(super) fn bind_stored(binder: &mut Binder<'_>, routine: &Arc<Routine>) -> Re
         };
         let mut own = Binder::new(binder.context, &[]);
         let callee = own.callee(routine.clone(), Actual::default())?;
-        own.notes.variables = Some(Variables::of_callee(&callee, false)?);
-        own.resolver = Some(Resolver::with_every_schema());
+        own.statement.variables.in_scope = Some(Variables::of_callee(&callee, false)?);
+        own.definition.begin().resolver = Some(Resolver::with_every_schema());
         bind_statement(&mut own, statement)?;
-        binder.routines.called.append(&mut own.routines.called);
+        binder
+            .statement
+            .routines
+            .called
+            .append(&mut own.statement.routines.called);
     }
     Ok(())
 }

@@ -48,8 +48,9 @@ impl Binder<'_> {
     /// Records that the definition being resolved depends on an index, or on the primary key if `index` is `None`. See
     /// [`CallSite::needed_indexes`].
     pub(in crate::bind) fn need_index(&self, table: &Collection, index: Option<IndexId>) {
-        if self.resolver.is_some() {
-            self.effects
+        if self.definition.is_resolving() {
+            self.statement
+                .effects
                 .needed_indexes
                 .borrow_mut()
                 .push((table.id, index));
@@ -76,10 +77,14 @@ impl CallSite<'_> {
         let mut binder = self.binder(context);
         match (budget::scope(|| self.bind(&mut binder)), self) {
             (Err(_), _) => Vec::new(),
-            (Ok(()), CallSite::OfRow(..) | CallSite::OfValue(..) | CallSite::When(..)) => {
-                binder.routines.called.iter().map(|(id, _)| *id).collect()
-            }
-            (Ok(()), _) => binder.routines.named().collect(),
+            (Ok(()), CallSite::OfRow(..) | CallSite::OfValue(..) | CallSite::When(..)) => binder
+                .statement
+                .routines
+                .called
+                .iter()
+                .map(|(id, _)| *id)
+                .collect(),
+            (Ok(()), _) => binder.statement.routines.named().collect(),
         }
     }
 
@@ -96,27 +101,30 @@ impl CallSite<'_> {
     ) -> Vec<(CollectionId, Option<IndexId>)> {
         let mut binder = self.binder(context);
         let bound = budget::scope(|| self.bind(&mut binder));
-        bound.map_or(Vec::new(), |()| binder.effects.needed_indexes.take())
+        bound.map_or(Vec::new(), |()| {
+            binder.statement.effects.needed_indexes.take()
+        })
     }
 
     fn binder<'c>(self, context: &'c BindContext<'c>) -> Binder<'c> {
         let mut binder = Binder::new(context, &[]);
-        binder.definition.is_view = !matches!(
+        binder.definition.begin().is_view = !matches!(
             self,
             CallSite::OfRow(..) | CallSite::OfValue(..) | CallSite::When(..)
         );
-        binder.path = Arc::default();
-        binder.resolver = Some(Resolver::qualifying(None));
+        binder.source.path = Arc::default();
+        binder.definition.begin().resolver = Some(Resolver::qualifying(None));
         binder
     }
 
     /// Returns the SQL text of a view or policy condition with all object names schema-qualified.
     pub(crate) fn with_every_schema(self, context: &BindContext<'_>) -> Result<String> {
         let mut binder = Binder::new(context, &[]);
-        (binder.definition.is_view, binder.path, binder.resolver) =
-            (true, Arc::default(), Some(Resolver::with_every_schema()));
+        binder.definition.begin().is_view = true;
+        binder.source.path = Arc::default();
+        binder.definition.begin().resolver = Some(Resolver::with_every_schema());
         budget::scope(|| self.bind(&mut binder))?;
-        let edits = binder.resolver.unwrap_or_default().edits;
+        let edits = binder.definition.take_edits();
         Ok(match self {
             CallSite::View(view) => edits.text(&parse::query(&view.query)?),
             other => edits.text(&parse::expression(other.text())?),
@@ -126,12 +134,12 @@ impl CallSite<'_> {
     fn bind(self, binder: &mut Binder<'_>) -> Result<()> {
         match self {
             CallSite::View(view) => {
-                binder.policy_reads = Some(view.reads.clone());
+                binder.source.policy_reads = Some(view.reads.clone());
                 binder.query(&parse::query(&view.query)?).map(drop)
             }
             CallSite::Policy(table, condition) => {
                 let (scan, _) = binder.scan_of(table)?;
-                binder.policy_reads = Some(condition.reads.clone());
+                binder.source.policy_reads = Some(condition.reads.clone());
                 let written = parse::expression(&condition.text)?;
                 binder.new_policy(table, &scan.columns, &written).map(drop)
             }

@@ -134,7 +134,7 @@ impl Binder<'_> {
             return Err(Failure::new(SqlState::SyntaxError, message));
         };
         let table: Vec<ast::Ident> = table.iter().map(|part| (*part).clone()).collect();
-        self.definition.is_view = true;
+        self.definition.begin().is_view = true;
         let (_, relation) = self.table(&table.into(), None)?;
         let column = fold_case(column);
         let found = relation.columns.iter().find(|known| known.name == column);
@@ -217,13 +217,13 @@ fn default_text(
 ) -> Result<String> {
     stored_expression(written)?;
     let mut binder = Binder::new(context, &[]);
-    binder.resolver = Some(Resolver::with_every_schema());
+    binder.definition.begin().resolver = Some(Resolver::with_every_schema());
     let value = binder.beside(written)?;
     if value.has_subquery() {
         let message = "cannot use subquery in DEFAULT expression";
         return Err(Failure::new(SqlState::FeatureNotSupported, message));
     }
-    if !binder.parameters.is_empty() {
+    if !binder.statement.parameters.types.is_empty() {
         return Err(Failure::new(
             SqlState::UndefinedParameter,
             "there is no parameter $1",
@@ -240,13 +240,16 @@ fn default_text(
         let message = format!("argument of DEFAULT must be type {declared}, not type {from}");
         return Err(Failure::new(SqlState::DatatypeMismatch, message));
     }
-    routine.requires.routines.extend(binder.routines.named());
-    let reads = binder.reads.into_iter();
+    routine
+        .requires
+        .routines
+        .extend(binder.statement.routines.named());
+    let reads = binder.source.reads.into_iter();
     routine
         .requires
         .relations
         .extend(reads.map(|(name, _)| name));
-    Ok(binder.resolver.unwrap_or_default().edits.text(written))
+    Ok(binder.definition.take_edits().text(written))
 }
 
 fn result_type(

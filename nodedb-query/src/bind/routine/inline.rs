@@ -25,11 +25,11 @@ impl Binder<'_> {
     /// Inlines a SQL function: returns its body with the arguments substituted. Returns `None` if the function must be
     /// called instead.
     pub(super) fn inlined(&mut self, callee: &Callee, arguments: &[Expr]) -> Result<Option<Expr>> {
-        let (routine, inlining) = (&callee.routine, &self.routines.inlining);
+        let (routine, inlining) = (&callee.routine, &self.statement.routines.inlining);
         let attributes = &routine.attributes;
         let is_copied = |e: &Expr| {
             let is_costly = e.is_volatile() || e.has_subquery() || e.calls_routine();
-            !is_costly && !self.is_field(e) && self.shown_as(e).is_none()
+            !is_costly && !self.is_field(e) && self.statement.columns.shown_as(e).is_none()
         };
         if routine.language != Language::Sql
             || attributes.is_security_definer
@@ -61,7 +61,7 @@ impl Binder<'_> {
         // The result has the declared type, and is no field or object identifier any more.
         if body.data_type() != callee.returns
             || self.is_field(&body)
-            || self.shown_as(&body).is_some()
+            || self.statement.columns.shown_as(&body).is_some()
         {
             body = Expr::Cast {
                 operand: Box::new(body),
@@ -87,17 +87,20 @@ impl Binder<'_> {
             .map(|(_, data_type)| Some(data_type))
             .collect();
         let mut binder = Binder::new(self.context, &types);
-        (binder.expressions, binder.depth) = (self.expressions, self.depth);
-        binder.routines.inlining = [&self.routines.inlining[..], &[routine.id]].concat();
-        binder.routines.is_resolved = routine.form != Form::Quoted;
-        binder.routines.is_of_row = self.routines.is_of_row;
-        binder.definition.has_default_formats = self.definition.has_default_formats;
-        binder.routines.is_unchecked = self.routines.is_unchecked || self.definition.is_view;
-        binder.routines.ignores_session_path = self.routines.ignores_session_path;
-        if self.routines.is_of_row || self.routines.ignores_session_path {
+        (binder.statement.expressions, binder.depth) = (self.statement.expressions, self.depth);
+        binder.statement.routines.inlining =
+            [&self.statement.routines.inlining[..], &[routine.id]].concat();
+        binder.statement.routines.is_resolved = routine.form != Form::Quoted;
+        binder.statement.routines.is_of_row = self.statement.routines.is_of_row;
+        binder.source.has_default_formats = self.source.has_default_formats;
+        binder.statement.routines.is_unchecked =
+            self.statement.routines.is_unchecked || self.definition.is_view();
+        binder.statement.routines.ignores_session_path =
+            self.statement.routines.ignores_session_path;
+        if self.statement.routines.is_of_row || self.statement.routines.ignores_session_path {
             // Every session must compute the same for a row.
             let schemas = vec![routine.name.schema().into(), PUBLIC.into()];
-            binder.path = Arc::new(SearchPath::of(schemas));
+            binder.source.path = Arc::new(SearchPath::of(schemas));
         }
         let columns = callee
             .inputs()
@@ -108,28 +111,34 @@ impl Binder<'_> {
                 data_type,
             });
         let relation = named(routine.name.to_string(), columns.collect(), None).ok()?;
-        binder.next.column = types.len() as u32;
-        binder.scopes.push(Scope {
+        binder.statement.last_column = types.len() as u32;
+        binder.levels.scopes.push(Scope {
             relations: vec![relation],
             merged: Vec::new(),
         });
         let body = binder.typed(written);
-        self.expressions = binder.expressions;
+        self.statement.expressions = binder.statement.expressions;
         let body = body.ok().filter(|body| {
-            binder.parameters.len() == types.len()
+            binder.statement.parameters.types.len() == types.len()
                 && !body.has_subquery()
                 && (routine.is_volatile() || !body.is_volatile())
                 && casts_on_assignment(body.data_type(), callee.returns)
         })?;
         let body = binder.coerce_exactly(body, callee.returns).ok()?;
-        self.calls.routines |= binder.calls.routines;
-        self.calls.sequences |= binder.calls.sequences;
-        self.calls.locks |= binder.calls.locks;
-        self.reads_catalog |= binder.reads_catalog;
-        self.definition.has_passing_constants |= binder.definition.has_passing_constants;
-        self.effects.shows_row_counts |= binder.effects.shows_row_counts;
-        self.effects.owners.extend(binder.effects.owners);
-        self.routines.called.extend(binder.routines.called);
+        self.statement.calls.routines |= binder.statement.calls.routines;
+        self.statement.calls.sequences |= binder.statement.calls.sequences;
+        self.statement.calls.locks |= binder.statement.calls.locks;
+        self.statement.reads_catalog |= binder.statement.reads_catalog;
+        self.statement.has_passing_constants |= binder.statement.has_passing_constants;
+        self.statement.effects.shows_row_counts |= binder.statement.effects.shows_row_counts;
+        self.statement
+            .effects
+            .owners
+            .extend(binder.statement.effects.owners);
+        self.statement
+            .routines
+            .called
+            .extend(binder.statement.routines.called);
         Some(body)
     }
 }

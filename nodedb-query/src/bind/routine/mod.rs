@@ -100,18 +100,21 @@ impl Binder<'_> {
     /// Runs `bind` for a per-row expression of a table's definition, which the cores evaluate. Set `is_unchecked` if the
     /// expression will only be compared with another one and never evaluated.
     pub(super) fn of_row<T>(&mut self, is_unchecked: bool, bind: impl FnOnce(&mut Self) -> T) -> T {
-        let state = &mut self.routines;
+        let state = &mut self.statement.routines;
         let around = (state.is_of_row, state.is_unchecked);
         (state.is_of_row, state.is_unchecked) = (true, is_unchecked || around.1);
         let bound = bind(self);
-        (self.routines.is_of_row, self.routines.is_unchecked) = around;
+        (
+            self.statement.routines.is_of_row,
+            self.statement.routines.is_unchecked,
+        ) = around;
         bound
     }
 
     /// Whether the binder is inside an unquoted routine body, whose names were resolved when the routine was created.
     pub(super) fn is_in_resolved_body(&self) -> bool {
-        let variables = self.notes.variables.as_ref();
-        self.routines.is_resolved || variables.is_some_and(|all| all.is_resolved)
+        let variables = self.statement.variables.in_scope.as_ref();
+        self.statement.routines.is_resolved || variables.is_some_and(|all| all.is_resolved)
     }
 
     /// Binds a call of a routine in an expression. Returns `None` if the call does not resolve to a routine.
@@ -155,7 +158,7 @@ impl Binder<'_> {
         }
         let (id, call) = (self.column_id(), self.routine_rows(chosen));
         let value = Expr::column(id, call.returns);
-        match &mut self.sets {
+        match &mut self.levels.current.sets {
             Some(calls) => calls.push((id, call)),
             _ => {
                 let failure = Failure::unsupported("a set-returning function here")
@@ -172,17 +175,17 @@ impl Binder<'_> {
         if let Some(inlined) = self.inlined(&callee, &arguments)? {
             return self.as_declared(inlined, &routine.returns);
         }
-        if self.routines.is_of_row {
+        if self.statement.routines.is_of_row {
             let place = "in a check constraint, a generated column or an index";
             return Err(not_callable(&callee, place));
         }
-        self.calls.routines = true;
+        self.statement.calls.routines = true;
         let callee = Arc::new(callee);
         self.as_declared(Expr::Routine { callee, arguments }, &routine.returns)
     }
 
     fn routine_rows(&mut self, chosen: Chosen) -> SetCall {
-        self.calls.routines = true;
+        self.statement.calls.routines = true;
         SetCall {
             returns: chosen.callee.returns,
             kind: SetCallKind::Routine(Arc::new(chosen.callee)),
@@ -202,11 +205,17 @@ impl Binder<'_> {
             schema => catalog.routines_named(&RelationName::new(schema, &*name)),
         };
         // The names of a stored definition were looked up with the rights of its author.
-        let is_stored = || self.routines.is_of_row || self.path.is_of_definitions();
+        let is_stored =
+            || self.statement.routines.is_of_row || self.source.path.is_of_definitions();
         if let Some(schema) = schema {
-            let found = named(self.path.find(Some(&schema), &name, |_| true).schema());
+            let found = named(
+                self.source
+                    .path
+                    .find(Some(&schema), &name, |_| true)
+                    .schema(),
+            );
             // A quoted body is only text, so nobody has checked its names.
-            let state = &self.routines;
+            let state = &self.statement.routines;
             let is_quoted = !state.inlining.is_empty() && !state.is_resolved;
             if !found.is_empty() && (!is_stored() || is_quoted && !state.is_unchecked) {
                 self.may_use(&schema)?;
@@ -216,12 +225,13 @@ impl Binder<'_> {
         if KEYWORDS.contains(&&*name) && name_parts(written)?[0].quote_style.is_none() {
             return Ok(Vec::new());
         }
-        let path = self.path.schemas.iter().map(|schema| &**schema);
+        let path = self.source.path.schemas.iter().map(|schema| &**schema);
         // The server's own statements have no positions, and must not call a user's overload of `count` (S2).
         let written = name_parts(written)?[0];
         let is_internal = written.span == Span::empty() && written.quote_style.is_none();
         let is_resolved = is_internal || self.is_in_resolved_body();
-        let schemas: Vec<&str> = match self.routines.is_of_row && self.routines.inlining.is_empty()
+        let schemas: Vec<&str> = match self.statement.routines.is_of_row
+            && self.statement.routines.inlining.is_empty()
         {
             _ if is_resolved => Vec::new(),
             true => vec![PUBLIC],
@@ -358,14 +368,15 @@ impl Binder<'_> {
         match schema {
             Some(schema) => (schema == home).then_some(0),
             // A stored definition names the schema of a routine that has the name of such a function.
-            None if self.routines.is_of_row
-                || self.path.is_of_definitions()
+            None if self.statement.routines.is_of_row
+                || self.source.path.is_of_definitions()
                 || home == PG_CATALOG =>
             {
                 Some(0)
             }
             None => {
                 let mut path = self
+                    .source
                     .path
                     .schemas
                     .iter()
@@ -383,14 +394,17 @@ impl Binder<'_> {
         let who = self.context.catalog.who();
         let allowed = routine.access.allows(ObjectKind::Routine, &who);
         // Like PostgreSQL, a view is created without the check, and read with it.
-        let is_evaluated =
-            !self.routines.is_unchecked && !self.definition.is_view && self.resolver.is_none();
+        let is_evaluated = !self.statement.routines.is_unchecked
+            && !self.definition.is_view()
+            && !self.definition.is_resolving();
         if is_evaluated && !allowed.has(Privilege::Execute) {
             return Err(denied(routine.kind.name(), &routine.name));
         }
         self.note_called(routine.id);
         self.note_owner(&routine.access, &routine.name);
-        if let (Some(resolver), [only]) = (&mut self.resolver, &name_parts(written)?[..]) {
+        if let (Some(resolver), [only]) =
+            (self.definition.resolver_mut(), &name_parts(written)?[..])
+        {
             let schema = routine.name.schema();
             let is_taken = has_built_in_meaning(&routine.name);
             if schema != PG_CATALOG {
@@ -401,7 +415,7 @@ impl Binder<'_> {
                 resolver.edits.names.insert(only.span.start, parts);
             }
         }
-        if routine.name.is_temporary() && self.resolver.is_some() {
+        if routine.name.is_temporary() && self.definition.is_resolving() {
             return Err(Failure::unsupported("a temporary routine in a definition"));
         }
         Ok(())
@@ -427,10 +441,10 @@ impl Binder<'_> {
     /// if the call is a routine's.
     fn note_built_in(&mut self, written: &ast::ObjectName) {
         let contested = self
-            .resolver
-            .as_ref()
+            .definition
+            .resolver()
             .and_then(|_| self.contested_built_in(written));
-        if let Some(resolver) = &mut self.resolver {
+        if let Some(resolver) = self.definition.resolver_mut() {
             resolver.edits.names.extend(contested);
         }
     }
@@ -455,8 +469,11 @@ impl Binder<'_> {
 
     /// Notes a call of a routine, or of a function of an extension.
     pub(super) fn note_called(&mut self, id: CollectionId) {
-        if !self.routines.is_unchecked {
-            self.routines.called.push((id, self.resolver.is_some()));
+        if !self.statement.routines.is_unchecked {
+            self.statement
+                .routines
+                .called
+                .push((id, self.definition.is_resolving()));
         }
     }
 
@@ -484,12 +501,12 @@ impl Binder<'_> {
     /// A type of a signature. Who may use it was checked when the routine was created.
     fn type_named(&mut self, name: &RelationName) -> Result<DataType> {
         let mut binder = Binder::new(self.context, &[]);
-        binder.path = Arc::default();
+        binder.source.path = Arc::default();
         let written = ast::DataType::Custom(name::written(name), Vec::new());
         let found = binder.declared_type(&written)?.data_type;
         self.pin_type(found);
         // A view that calls the routine names the columns of a table's row type.
-        if self.definition.is_view && self.context.catalog.user_type(name).is_none() {
+        if self.definition.is_view() && self.context.catalog.user_type(name).is_none() {
             self.depend_on(name.clone());
         }
         Ok(found)
@@ -567,15 +584,15 @@ impl Binder<'_> {
 
     /// A default sees nothing of the statement that needs it.
     fn default_argument(&mut self, written: &ast::Expr) -> Result<Expr> {
-        let path = std::mem::take(&mut self.path);
+        let path = std::mem::take(&mut self.source.path);
         let bind = |binder: &mut Self| {
-            binder.scopes.push(Scope::default());
+            binder.levels.scopes.push(Scope::default());
             let bound = binder.without_sets(|binder| binder.expr(written));
-            binder.scopes.pop();
+            binder.levels.scopes.pop();
             bound
         };
         let bound = self.unresolved(|binder| binder.seeing(0, bind));
-        self.path = path;
+        self.source.path = path;
         bound
     }
 

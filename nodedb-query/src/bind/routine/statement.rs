@@ -37,7 +37,7 @@ impl Binder<'_> {
         else {
             return Ok(None);
         };
-        self.relation_id()?;
+        self.statement.relation_id()?;
         let defined = self.define_columns(&mut chosen.callee, alias);
         defined.map_err(|failure| self.at(failure, name.span()))?;
         let (routine, fields) = (chosen.callee.routine.clone(), chosen.callee.columns.clone());

@@ -165,7 +165,7 @@ impl Binder<'_> {
     /// The direction follows from the kind of value, so other expressions are refused.
     fn ranking(&mut self, e: &ast::Expr) -> Result<SortKey> {
         let expr = self.typed(e)?;
-        let mut extras = self.extras.values().flatten();
+        let mut extras = self.statement.extras.values().flatten();
         let descending = matches!(&expr, Expr::Column { id, .. }
             if extras.any(|extra| extra.column == *id && extra.is_score()));
         if !descending && !is_distance(&expr) {

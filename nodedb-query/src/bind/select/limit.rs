@@ -119,9 +119,9 @@ impl Binder<'_> {
         {
             return Ok(Expr::Constant(Value::Null, DataType::Int8));
         }
-        self.scopes.push(Scope::default());
+        self.levels.scopes.push(Scope::default());
         let bound = self.expr(e);
-        self.scopes.pop();
+        self.levels.scopes.pop();
         let bound = bound?;
         if bound.any(|e| matches!(e, Expr::Column { .. })) {
             let what = format!("a column of an outer query as the argument of {what}");

@@ -49,11 +49,14 @@ impl Binder<'_> {
         let mut columns = Vec::new();
         for (name, e) in items {
             let data_type = e.data_type();
-            let shown_as = self.shown_as(&e);
+            let shown_as = self.statement.columns.shown_as(&e);
             let is_field = self.is_field(&e);
             let id = self.place(&mut expressions, e, false);
             self.note_field(id, is_field);
-            self.catalog_types.extend(shown_as.map(|shown| (id, shown)));
+            self.statement
+                .columns
+                .catalog_types
+                .extend(shown_as.map(|shown| (id, shown)));
             let column = ResultColumn {
                 name,
                 data_type,

@@ -124,7 +124,7 @@ impl Binder<'_> {
             return Ok(None);
         }
         let span = call.name.span();
-        let Some(mut windows) = self.windows.take() else {
+        let Some(mut windows) = self.levels.current.windows.take() else {
             let message = format!("{name} is only allowed in a select list and in ORDER BY");
             return Err(self.at(Failure::new(SqlState::WindowingError, message), span));
         };
@@ -144,7 +144,7 @@ impl Binder<'_> {
             windows.extend(known.is_none().then_some((id, bound)));
             Expr::column(id, returns)
         });
-        self.windows = Some(windows);
+        self.levels.current.windows = Some(windows);
         column.map(Some).map_err(|failure| self.at(failure, span))
     }
 
@@ -160,7 +160,7 @@ impl Binder<'_> {
         if !has(WindowKind::Fusion) && !has(WindowKind::Facet) {
             return Ok(rel);
         }
-        if self.effects.locks_rows {
+        if self.statement.effects.locks_rows {
             return Err(Failure::unsupported("locking rows with rrf or facet")
                 .with_hint("Search first, and lock the rows by key in a second statement."));
         }
@@ -188,10 +188,10 @@ impl Binder<'_> {
     pub(super) fn copy_of_rows(&mut self, rel: &mut Rel) -> Result<Rel> {
         own_scans(rel, &mut |scan| scan.hints.is_copied = true);
         let (mut copy, mut numbered) = (rel.clone(), Ok(()));
-        own_scans(&mut copy, &mut |scan| match self.relation_id() {
+        own_scans(&mut copy, &mut |scan| match self.statement.relation_id() {
             Ok(id) => {
-                if let Some(extras) = self.extras.get(&scan.id).cloned() {
-                    self.extras.insert(id, extras);
+                if let Some(extras) = self.statement.extras.get(&scan.id).cloned() {
+                    self.statement.extras.insert(id, extras);
                 }
                 scan.id = id;
             }
@@ -202,7 +202,7 @@ impl Binder<'_> {
 
     /// Returns the relation with the computed columns `more` appended.
     pub(super) fn extended(&self, mut rel: Rel, more: Vec<(ColumnId, Expr)>) -> Rel {
-        self.attach_extras(&mut rel);
+        self.statement.attach_extras(&mut rel);
         let kept = visible(&rel).into_iter();
         let kept = kept.map(|(id, data_type)| (id, Expr::column(id, data_type)));
         Rel::Project {
@@ -226,7 +226,7 @@ impl Binder<'_> {
             )));
         }
         // A copy has the column ids of the original, so it must never be joined to it.
-        self.attach_extras(&mut rel);
+        self.statement.attach_extras(&mut rel);
         if !rel.outer_columns().is_empty() || is_in_recursion(&mut rel, &mut Vec::new()) {
             return Err(Failure::unsupported(format!(
                 "{what} in a correlated or recursive query"

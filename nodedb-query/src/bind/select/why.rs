@@ -140,7 +140,7 @@ impl Binder<'_> {
             self.with(with)?;
         }
         let (order, limits) = (order_items(query.order_by.as_ref())?, self.limits(query)?);
-        self.scopes.push(Scope::default());
+        self.levels.scopes.push(Scope::default());
         let (subject, keys) = self.subject(key, select, order, &limits)?;
         let conditions = match &select.selection {
             Some(condition) => self.conditions(&subject, condition)?,
@@ -162,7 +162,7 @@ impl Binder<'_> {
         let result =
             self.result_step(&subject, (&exists, &conditions), (rank, returned), &limits)?;
         steps.push(result);
-        if !self.effects.parts.is_empty() {
+        if !self.statement.effects.parts.is_empty() {
             return Err(not_plain());
         }
         Ok(self.table_of_steps(steps, exists))
@@ -189,19 +189,20 @@ impl Binder<'_> {
             rows = filtered(rows, self.clause_condition(condition, "WHERE", "WHERE")?);
         }
         // The select list is bound for its privileges, its parameters, and the names that ORDER BY uses.
-        (self.grouping, self.windows) = (Some(Grouping::default()), Some(Vec::new()));
-        self.sets = Some(Vec::new());
+        (self.levels.current.grouping, self.levels.current.windows) =
+            (Some(Grouping::default()), Some(Vec::new()));
+        self.levels.current.sets = Some(Vec::new());
         let mut items = self.select_list(&select.projection)?;
-        let sets = self.sets.take().unwrap_or_default();
+        let sets = self.levels.current.sets.take().unwrap_or_default();
         let grouped = self.group_by(&select.group_by, &mut items, &sets)?;
         let mut keys = self.order_keys(order, &items)?;
-        let mut windows = self.windows.take().unwrap_or_default();
-        let aggregates = self.grouping.take().unwrap_or_default();
+        let mut windows = self.levels.current.windows.take().unwrap_or_default();
+        let aggregates = self.levels.current.grouping.take().unwrap_or_default();
         let is_plain = grouped.is_none()
             && aggregates.calls.is_empty()
             && aggregates.asked.is_empty()
             && sets.is_empty()
-            && self.gaps.is_none()
+            && self.levels.current.gaps.is_none()
             && matches!(select.distinct, None | Some(ast::Distinct::All))
             && select.having.is_none()
             && select.qualify.is_none();
@@ -244,7 +245,7 @@ impl Binder<'_> {
         }
         let mut terms = Vec::new();
         for (at, value) in table.key.iter().zip(values) {
-            self.names(scan.columns[*at]);
+            self.statement.permissions.names(scan.columns[*at]);
             let column = Expr::column(scan.columns[*at], table.columns[*at].data_type);
             terms.push(self.compare(CompareOp::Eq, column, value)?);
         }

@@ -106,7 +106,7 @@ impl Binder<'_> {
             if let ast::Expr::Identifier(name) = element
                 && let Some(column) = relation.columns.iter().find(|c| c.name == fold_case(name))
             {
-                self.names(column.id);
+                self.statement.permissions.names(column.id);
                 target.elements.push(self.value_of(column, false));
                 continue;
             }

@@ -14,14 +14,14 @@ impl Binder<'_> {
                 | ast::UpdateTableFromKind::BeforeSet(items),
             ) => &items[..],
         };
-        self.scopes.push(target.scope());
+        self.levels.scopes.push(target.scope());
         let bound = self.change(
             &target,
             from,
             update.selection.as_ref(),
             Some(&update.assignments),
         );
-        self.scopes.pop();
+        self.levels.scopes.pop();
         let (mut rel, mut assignments, scope) = bound?;
         let others = self.joined_columns(&scope);
         let alone = from.is_empty();
@@ -127,9 +127,9 @@ impl Binder<'_> {
         }
         let scan = &target.scan;
         let using = delete.using.as_deref().unwrap_or_default();
-        self.scopes.push(target.scope());
+        self.levels.scopes.push(target.scope());
         let bound = self.change(&target, using, delete.selection.as_ref(), None);
-        self.scopes.pop();
+        self.levels.scopes.pop();
         let (mut rel, assignments, scope) = bound?;
         let others = self.joined_columns(&scope);
         match erasable {
@@ -213,7 +213,7 @@ impl Binder<'_> {
             None => None,
         };
         // What RETURNING may name: the target, then what it is joined with.
-        let scope = self.scopes.last().cloned().unwrap_or_default();
+        let scope = self.levels.scopes.last().cloned().unwrap_or_default();
         Ok((rel, assignments, scope))
     }
 }

@@ -127,7 +127,7 @@ impl Binder<'_> {
             limit: Some(Expr::Constant(Value::Int8(1), DataType::Int8)),
             offset: None,
         };
-        self.attach_extras(&mut rel);
+        self.statement.attach_extras(&mut rel);
         Ok(Query { rel, columns })
     }
 }

@@ -175,17 +175,17 @@ impl Binder<'_> {
         }
         let mut own = written.relation.clone();
         own.scan = None;
-        self.scopes.push(Scope {
+        self.levels.scopes.push(Scope {
             relations: vec![own, excluded],
             merged: Vec::new(),
         });
         let bound = self.conflict_update(update, written);
-        self.scopes.pop();
+        self.levels.scopes.pop();
         let (assignments, condition) = bound?;
         // The proposed row has defaults and generated values, so reading it needs the same privileges.
         for (own, proposed) in pairs {
-            if self.has_named(&[proposed]) {
-                self.names(own);
+            if self.statement.permissions.has_named(&[proposed]) {
+                self.statement.permissions.names(own);
             }
         }
         if assignments.iter().any(|(c, _)| collection.is_key(*c)) {

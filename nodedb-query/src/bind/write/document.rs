@@ -223,7 +223,11 @@ impl Binder<'_> {
             let message = format!("column \"{}\" has no fields", definition.name);
             return Err(Failure::new(SqlState::DatatypeMismatch, message));
         }
-        let target = self.scopes.last().and_then(|scope| scope.relations.first());
+        let target = self
+            .levels
+            .scopes
+            .last()
+            .and_then(|scope| scope.relations.first());
         let id = target.and_then(|target| match column == at {
             true => target.document,
             false => {
@@ -232,7 +236,7 @@ impl Binder<'_> {
             }
         });
         let id = id.ok_or_else(|| Failure::internal("a document without its column"))?;
-        self.names(id);
+        self.statement.permissions.names(id);
         Ok(Some((column, parts, Expr::column(id, DataType::Jsonb))))
     }
 

@@ -160,10 +160,13 @@ impl Binder<'_> {
             // A binder of its own, because a failure here is none of the statement.
             let mut binder = Binder::new(self.context, &[]);
             binder.inline_trigger(table, trigger, &mut row)?;
-            if binder.reads_catalog || !binder.parameters.is_empty() {
+            if binder.statement.reads_catalog || !binder.statement.parameters.types.is_empty() {
                 return None;
             }
-            self.rows.pins.append(&mut binder.rows.pins);
+            self.statement
+                .rows
+                .pins
+                .append(&mut binder.statement.rows.pins);
         }
         let changed = row.new.into_iter().enumerate();
         Some(
@@ -201,7 +204,7 @@ impl Binder<'_> {
             ));
         }
         let (versions, scope) = self.versions(table).ok()?;
-        self.scopes.push(scope);
+        self.levels.scopes.push(scope);
         let mut paths = Paths(vec![None; body.steps.len()]);
         *paths.0.first_mut()? = Some(start);
         for (at, step) in body.steps.iter().enumerate() {

@@ -41,7 +41,7 @@ struct Clause {
 
 impl Binder<'_> {
     pub(in crate::bind) fn merge(&mut self, merge: &ast::Merge) -> Result<BoundWrite> {
-        self.overriding = None;
+        self.statement.overriding = None;
         let Target { scan, relation, .. } = self.target_factor(&merge.table, Command::Merge)?;
         scan.collection.refuse_partitioned("MERGE")?;
         if self.is_guarded(&scan.collection) {
@@ -51,9 +51,9 @@ impl Binder<'_> {
             relation: merge.source.clone(),
             joins: Vec::new(),
         };
-        self.scopes.push(Scope::default());
+        self.levels.scopes.push(Scope::default());
         let source = self.from(std::slice::from_ref(&source));
-        let scope = self.scopes.pop().unwrap_or_default();
+        let scope = self.levels.scopes.pop().unwrap_or_default();
         let Some(source) = source? else {
             return Err(Failure::internal("a MERGE from nothing"));
         };
@@ -70,9 +70,9 @@ impl Binder<'_> {
             merged: Vec::new(),
         };
         both.append(scope.clone());
-        self.scopes.push(both.clone());
+        self.levels.scopes.push(both.clone());
         let on = self.clause_condition(&merge.on, "JOIN/ON", "JOIN conditions");
-        self.scopes.pop();
+        self.levels.scopes.pop();
         let on = on?;
         let mut clauses: Vec<Clause> = Vec::new();
         for written in &merge.clauses {
@@ -89,12 +89,12 @@ impl Binder<'_> {
                 ));
             }
             // A row that matches nothing has only the source's columns.
-            self.scopes.push(match is_matched {
+            self.levels.scopes.push(match is_matched {
                 true => both.clone(),
                 false => scope.clone(),
             });
             let clause = self.merge_clause(written, is_matched, &scan);
-            self.scopes.pop();
+            self.levels.scopes.pop();
             clauses.push(clause?);
         }
         self.merged(scan, relation, source, on, &clauses)
@@ -152,7 +152,7 @@ impl Binder<'_> {
         collection: &Collection,
     ) -> Result<Action> {
         let (columns, overriding) = extension::insert_columns(columns);
-        self.overriding = overriding;
+        self.statement.overriding = overriding;
         if columns.iter().any(|name| name.0.len() > 1) {
             return Err(Failure::unsupported(
                 "a field or an element in the columns of MERGE",
@@ -220,7 +220,7 @@ impl Binder<'_> {
             right: Box::new(target),
             on,
         };
-        self.attach_extras(&mut joined);
+        self.statement.attach_extras(&mut joined);
         let surrogate = Expr::column(scan.identity[0], DataType::Int8);
         let is_new = Expr::IsNull(Box::new(surrogate));
         let null = Expr::Constant(Value::Null, DataType::Int4);
@@ -254,7 +254,13 @@ impl Binder<'_> {
         known.retain(|(id, _)| !scan.identity.contains(id));
         known.extend(identity.iter().copied());
         let searches = nodedb_planner::relational::visible(&joined).into_iter();
-        let is_search = |id: ColumnId| self.extras.values().flatten().any(|x| x.column == id);
+        let is_search = |id: ColumnId| {
+            self.statement
+                .extras
+                .values()
+                .flatten()
+                .any(|x| x.column == id)
+        };
         let searches = searches.filter(|column| is_search(column.0) && !known.contains(column));
         known.extend(searches.collect::<Vec<_>>());
         let mut expressions: Vec<(ColumnId, Expr)> = known

@@ -47,7 +47,7 @@ impl Binder<'_> {
         let whole = match earlier.iter().position(|(known, _)| *known == target) {
             Some(at) => earlier.remove(at).1,
             None => {
-                self.names(scan.columns[target]);
+                self.statement.permissions.names(scan.columns[target]);
                 Expr::column(scan.columns[target], collection.columns[target].data_type)
             }
         };

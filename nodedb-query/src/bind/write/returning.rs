@@ -25,9 +25,9 @@ impl Binder<'_> {
             return Ok((None, Vec::new()));
         };
         let joined = self.joined_columns(&scope);
-        self.scopes.push(scope);
+        self.levels.scopes.push(scope);
         let list = self.select_list(items);
-        self.scopes.pop();
+        self.levels.scopes.pop();
         let mut output: Vec<usize> = Vec::new();
         let mut columns = Vec::new();
         let mut expressions = Vec::new();
@@ -52,7 +52,7 @@ impl Binder<'_> {
             {
                 return Err(Failure::unsupported("ctid or tableoid in RETURNING"));
             }
-            let mut searches = self.extras.values().flatten();
+            let mut searches = self.statement.extras.values().flatten();
             if let Some(search) = searches.find(|x| read.iter().any(|(id, _)| *id == x.column)) {
                 let name = search.function.name;
                 return Err(Failure::unsupported(format!("{name} in RETURNING")));
@@ -95,7 +95,7 @@ impl Binder<'_> {
     /// `scope`.
     pub(super) fn joined_columns(&self, scope: &Scope) -> Vec<(ColumnId, DataType)> {
         let columns = scope.relations.iter().skip(1).flat_map(|r| &r.columns);
-        let columns = columns.filter(|c| !self.merged_values.contains_key(&c.id));
+        let columns = columns.filter(|c| !self.statement.columns.merged_values.contains_key(&c.id));
         columns.map(|c| (c.id, c.data_type)).collect()
     }
 }

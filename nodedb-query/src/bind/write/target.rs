@@ -73,7 +73,7 @@ pub fn updatable_columns(
     context: &BindContext<'_>,
 ) -> Result<Vec<bool>> {
     let mut binder = Binder::new(context, &[]);
-    binder.definition.is_view = true;
+    binder.definition.begin().is_view = true;
     let target = binder.view_target(view, command)?;
     let positions = target.views.iter().take(1).flat_map(|v| &v.positions);
     Ok(positions.map(Option::is_some).collect())
@@ -351,18 +351,18 @@ impl Binder<'_> {
             return Ok(None);
         };
         // Its constraints also name columns that are younger than the view.
-        let view = self.view.take();
+        let view = self.source.view.take();
         let scanned = self.scan_of(&collection);
-        self.view = view;
+        self.source.view = view;
         let (mut scan, mut table) = scanned?;
         self.add_partitions(&mut scan, &mut table, is_only)?;
         let mut relation = table.clone();
-        if self.view.is_some() {
+        if self.source.view.is_some() {
             let width = self.width_in_view(name, scan.columns.len());
             let is_known = |column: &NamedColumn| scan.position(column.id) < Some(width);
             relation.columns.retain(is_known);
         }
-        self.notes_names |= self.is_guarded(&collection);
+        self.statement.permissions.notes_names |= self.is_guarded(&collection);
         self.reads(Relation::Table(collection), &scan.columns, true);
         Ok(Some(Target {
             scan,
@@ -376,10 +376,17 @@ impl Binder<'_> {
     /// A view that its triggers write. `is_read`: the statement changes existing rows.
     fn instead_target(&mut self, view: &Arc<View>, is_read: bool) -> Result<Target> {
         // No core has this table, so the statement must not depend on a version of it.
-        let (pins, reads) = (self.schema_versions.clone(), self.reads.clone());
-        let around = self.view.take();
+        let (pins, reads) = (
+            self.statement.schema_versions.clone(),
+            self.source.reads.clone(),
+        );
+        let around = self.source.view.take();
         let scanned = self.scan_of(&Arc::new(view.as_table()));
-        (self.view, self.schema_versions, self.reads) = (around, pins, reads);
+        (
+            self.source.view,
+            self.statement.schema_versions,
+            self.source.reads,
+        ) = (around, pins, reads);
         let (scan, mut table) = scanned?;
         table.scan = None;
         let mut instead = None;
@@ -423,8 +430,8 @@ impl Binder<'_> {
             return Err(Failure::new(SqlState::FeatureNotSupported, message)
                 .with_detail("This operation is not supported for views."));
         }
-        self.relation_id()?;
-        self.notes_names = true;
+        self.statement.relation_id()?;
+        self.statement.permissions.notes_names = true;
         let query = parse::query(&view.query)?;
         let definition = self.in_view(view, |binder| binder.definition(view, &query, command))?;
         let mut target = definition.below;
@@ -462,7 +469,10 @@ impl Binder<'_> {
             id: self.column_id(),
             data_type: value.data_type(),
         };
-        self.merged_values.insert(column.id, value);
+        self.statement
+            .columns
+            .merged_values
+            .insert(column.id, value);
         column
     }
 
@@ -491,18 +501,20 @@ impl Binder<'_> {
             (relation.name, relation.columns) = (aliased.name, aliased.columns);
             relation.schema = None;
         }
-        self.scopes.push(Scope {
+        self.levels.scopes.push(Scope {
             relations: vec![relation.clone()],
             merged: Vec::new(),
         });
         // The columns that it names need SELECT only if the statement reads the view.
         let (bound, reads) = self.defining(&relation, |binder| {
-            let before = binder.named.len();
+            let before = binder.statement.permissions.named.len();
             let bound = binder.clauses_of_view(query, select, &refused);
-            let named = binder.named[before..].iter().flatten();
+            let named = binder.statement.permissions.named[before..]
+                .iter()
+                .flatten();
             (bound, named.copied().collect())
         });
-        self.scopes.pop();
+        self.levels.scopes.pop();
         let (values, condition) = bound?;
         Ok(Definition {
             below,
@@ -522,11 +534,11 @@ impl Binder<'_> {
         let condition = select.selection.as_ref();
         let condition = condition.map(|e| self.clause_condition(e, "WHERE", "WHERE"));
         let condition = condition.transpose()?;
-        self.grouping = Some(Grouping::default());
-        self.windows = Some(Vec::new());
-        let around = self.sets.replace(Vec::new());
+        self.levels.current.grouping = Some(Grouping::default());
+        self.levels.current.windows = Some(Vec::new());
+        let around = self.levels.current.sets.replace(Vec::new());
         let items = self.select_list(&select.projection);
-        let sets = std::mem::replace(&mut self.sets, around).unwrap_or_default();
+        let sets = std::mem::replace(&mut self.levels.current.sets, around).unwrap_or_default();
         let items = items?;
         if let Some(ast::OrderByKind::Expressions(keys)) = query.order_by.as_ref().map(|o| &o.kind)
         {
@@ -537,10 +549,22 @@ impl Binder<'_> {
                 }
             }
         }
-        if self.grouping.take().is_some_and(|g| !g.calls.is_empty()) {
+        if self
+            .levels
+            .current
+            .grouping
+            .take()
+            .is_some_and(|g| !g.calls.is_empty())
+        {
             return Err(refused("that return aggregate functions"));
         }
-        if self.windows.take().is_some_and(|calls| !calls.is_empty()) {
+        if self
+            .levels
+            .current
+            .windows
+            .take()
+            .is_some_and(|calls| !calls.is_empty())
+        {
             return Err(refused(WINDOWS));
         }
         if !sets.is_empty() {
@@ -556,9 +580,9 @@ impl Binder<'_> {
         bind: impl FnOnce(&mut Self) -> T,
     ) -> T {
         let innermost = target.views.last().map(|level| level.view.clone());
-        let around = std::mem::replace(&mut self.view, innermost);
+        let around = std::mem::replace(&mut self.source.view, innermost);
         let bound = bind(self);
-        self.view = around;
+        self.source.view = around;
         bound
     }
 
@@ -580,8 +604,11 @@ impl Binder<'_> {
     /// references as read. Call this after all of the statement's expressions are bound.
     pub(super) fn read_through_views(&mut self, target: &Target) {
         for level in &target.views {
-            if self.has_named(&level.columns) {
-                level.reads.iter().for_each(|column| self.names(*column));
+            if self.statement.permissions.has_named(&level.columns) {
+                level
+                    .reads
+                    .iter()
+                    .for_each(|column| self.statement.permissions.names(*column));
             }
         }
     }

@@ -67,7 +67,7 @@ impl Binder<'_> {
         period
             .columns
             .iter()
-            .for_each(|at| self.names(scan.columns[*at]));
+            .for_each(|at| self.statement.permissions.names(scan.columns[*at]));
         let overlaps = vec![
             self.compare(CompareOp::Lt, from.clone(), to.clone())?,
             self.compare(CompareOp::Lt, start.clone(), to.clone())?,

@@ -46,10 +46,10 @@ pub fn trigger_condition(
     context: &BindContext<'_>,
 ) -> Result<String> {
     let mut binder = Binder::new(context, &[]);
-    binder.definition.is_trigger_condition = true;
+    binder.definition.begin().is_trigger_condition = true;
     let text = stored_expression(written)?;
     let (versions, bound) = binder.when(table, written)?;
-    if !binder.parameters.is_empty() {
+    if !binder.statement.parameters.types.is_empty() {
         return Err(Failure::new(
             SqlState::UndefinedParameter,
             "there is no parameter $1",
@@ -177,7 +177,7 @@ impl Binder<'_> {
                 });
             }
         }
-        self.calls.routines |= !all.is_empty();
+        self.statement.calls.routines |= !all.is_empty();
         self.note_cascades(table, events, assigned);
         let events = events.to_vec();
         Ok((!all.is_empty()).then(|| Arc::new(Triggers { events, all })))
@@ -200,7 +200,7 @@ impl Binder<'_> {
         events: &[Event],
         assigned: &[usize],
     ) {
-        self.calls.routines |= self.cascades_to_routines(table, events, assigned);
+        self.statement.calls.routines |= self.cascades_to_routines(table, events, assigned);
     }
 
     /// Whether referential actions of a write can reach a table that has triggers, or defaults that may call a routine.
@@ -307,13 +307,13 @@ impl Binder<'_> {
     ) -> Result<(Versions, Expr)> {
         let (versions, scope) = self.versions(table)?;
         let (scopes, path) = (
-            std::mem::replace(&mut self.scopes, vec![scope]),
-            std::mem::take(&mut self.path),
+            std::mem::replace(&mut self.levels.scopes, vec![scope]),
+            std::mem::take(&mut self.source.path),
         );
         let bound = self.unresolved(|binder| {
             binder.clause_condition(written, "WHEN", "trigger WHEN conditions")
         });
-        (self.scopes, self.path) = (scopes, path);
+        (self.levels.scopes, self.source.path) = (scopes, path);
         let bound = bound?;
         if bound.has_subquery() {
             let message = "cannot use subquery in trigger WHEN condition";

@@ -179,7 +179,7 @@ impl Binder<'_> {
 
     /// The columns of the index that answers a text search.
     fn searched_columns(&mut self, scan: &Scan, truth: ColumnId) -> Vec<(Option<String>, Expr)> {
-        let extras = self.extras.get(&scan.id).into_iter().flatten();
+        let extras = self.statement.extras.get(&scan.id).into_iter().flatten();
         let asked = extras.filter(|extra| extra.column == truth);
         let positions: Vec<usize> = asked
             .flat_map(|extra| extra.index.columns.clone())
@@ -189,7 +189,7 @@ impl Binder<'_> {
             let column = &scan.collection.columns[at];
             // A hidden column is computed from the others, and a search of the table names all of those.
             if !column.is_hidden {
-                self.names(scan.columns[at]);
+                self.statement.permissions.names(scan.columns[at]);
             }
             let value = Expr::column(scan.columns[at], column.data_type);
             values.push((Some(column.name.clone()), value));

@@ -1,0 +1,171 @@
+//! The stack of query levels: the names in scope, and what each query collects while its clauses are bound.
+
+use std::mem;
+
+use nodedb_expr::rel::{ColumnId, SetCall, WindowCall};
+use nodedb_types::DataType;
+use sqlparser::ast;
+
+use crate::bind::aggregate::Grouping;
+use crate::bind::from::Cte;
+use crate::bind::gaps::Gaps;
+use crate::bind::name::Scope;
+
+/// Where aggregates or window functions are not allowed.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(in crate::bind) enum Clause {
+    Named(&'static str),
+    /// The arguments of an aggregate.
+    Aggregate,
+    /// The arguments of a window function.
+    Window,
+    #[default]
+    Other,
+}
+
+/// What one query collects while its clauses are bound. A list of calls is `None` where such calls are not allowed.
+#[derive(Default)]
+pub(in crate::bind) struct Level {
+    /// The aggregate calls. Set while expressions above a `GROUP BY` are bound.
+    pub grouping: Option<Grouping>,
+    /// The calls of window functions.
+    pub windows: Option<Vec<(ColumnId, WindowCall)>>,
+    /// Set when the query has a row for every bucket of time.
+    pub gaps: Option<Gaps>,
+    /// The calls of set-returning functions. Set while a select list is bound.
+    pub sets: Option<Vec<(ColumnId, SetCall)>>,
+    /// The types of the columns that the next select list goes into. Literals in it take them.
+    pub into: Option<Vec<DataType>>,
+    /// The completed windows that the `WINDOW` clause names.
+    pub named_windows: Vec<(String, ast::WindowSpec)>,
+    /// The clause that an error names when a call is not allowed.
+    pub clause: Clause,
+}
+
+/// How a level is nested in the one below it. Every level has its own aggregates and window functions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::bind) enum Nesting {
+    /// A subquery. An aggregate in it may belong to the enclosing query.
+    Subquery,
+    /// A graph pattern. It is like a subquery, and also has its own `gaps` and `into`.
+    Pattern,
+    /// One `SELECT` of a query. It also has its own `gaps`.
+    Select,
+    /// Something that adds no aggregates or window functions to its query, such as an aggregate's arguments.
+    Operand,
+}
+
+impl Nesting {
+    /// Exchanges the fields that a level of this kind shares with the one below it. They move up on a push, and down
+    /// again on a pop, with any changes.
+    fn swap_shared(self, outer: &mut Level, inner: &mut Level) {
+        mem::swap(&mut outer.sets, &mut inner.sets);
+        mem::swap(&mut outer.named_windows, &mut inner.named_windows);
+        mem::swap(&mut outer.clause, &mut inner.clause);
+        if self != Nesting::Pattern {
+            mem::swap(&mut outer.into, &mut inner.into);
+        }
+        if matches!(self, Nesting::Subquery | Nesting::Operand) {
+            mem::swap(&mut outer.gaps, &mut inner.gaps);
+        }
+    }
+}
+
+/// A level below the current one.
+struct Outer {
+    level: Level,
+    /// How the next level is nested in this one.
+    nesting: Nesting,
+    /// The number of scopes that were open when the next level was pushed.
+    scopes: usize,
+}
+
+impl Outer {
+    /// Whether an aggregate in a higher level may belong to this one.
+    fn takes_aggregates(&self) -> bool {
+        matches!(self.nesting, Nesting::Subquery | Nesting::Pattern)
+    }
+
+    /// Whether this level takes aggregates, and has more than `scopes` scopes open.
+    fn is_query_beyond(&self, scopes: usize) -> bool {
+        self.takes_aggregates() && self.scopes > scopes
+    }
+}
+
+/// The scopes and levels that [`Levels::hide`] has taken out of sight.
+pub(in crate::bind) struct Hidden {
+    scopes: Vec<Scope>,
+    outer: Vec<Outer>,
+}
+
+/// The query that is being bound, the queries around it, and the names that they bring into scope.
+#[derive(Default)]
+pub(in crate::bind) struct Levels {
+    /// The top of the stack.
+    pub current: Level,
+    /// The rest of the stack, outermost first.
+    outer: Vec<Outer>,
+    /// The relations in scope, outermost first. A level may open several scopes, as a join does.
+    pub scopes: Vec<Scope>,
+    /// The first scope of the `FROM` clause that is being bound. Only a `LATERAL` item sees the scopes from here on.
+    pub from_start: usize,
+    /// The common table expressions in scope, outermost first.
+    pub ctes: Vec<Cte>,
+}
+
+impl Levels {
+    /// Enters a level. The caller must call [`Levels::pop`] on every path, because binding may go on after an error.
+    pub fn push(&mut self, nesting: Nesting) {
+        let mut level = mem::take(&mut self.current);
+        nesting.swap_shared(&mut level, &mut self.current);
+        let scopes = self.scopes.len();
+        self.outer.push(Outer {
+            level,
+            nesting,
+            scopes,
+        });
+    }
+
+    /// Leaves the level of the last [`Levels::push`], and drops what that level did not share.
+    pub fn pop(&mut self) {
+        if let Some(mut outer) = self.outer.pop() {
+            outer
+                .nesting
+                .swap_shared(&mut outer.level, &mut self.current);
+            self.current = outer.level;
+        }
+    }
+
+    /// Hides all but the outermost `scopes` scopes. It also hides their queries, so no aggregate can belong to those.
+    pub fn hide(&mut self, scopes: usize) -> Hidden {
+        let first = self
+            .outer
+            .iter()
+            .position(|outer| outer.is_query_beyond(scopes));
+        Hidden {
+            scopes: self.scopes.split_off(scopes.min(self.scopes.len())),
+            outer: self.outer.split_off(first.unwrap_or(self.outer.len())),
+        }
+    }
+
+    /// Undoes [`Levels::hide`].
+    pub fn reveal(&mut self, hidden: Hidden) {
+        self.outer.extend(hidden.outer);
+        self.scopes.extend(hidden.scopes);
+    }
+
+    /// Returns the aggregates of the enclosing queries, outermost first, each with the query's number of open scopes.
+    pub fn outer_groupings(&self) -> impl DoubleEndedIterator<Item = (usize, &Grouping)> {
+        let queries = self.outer.iter().filter(|outer| outer.takes_aggregates());
+        queries.filter_map(|outer| Some((outer.scopes, outer.level.grouping.as_ref()?)))
+    }
+
+    /// Returns the aggregates of the enclosing query that owns `scope`. `None` if it cannot have any at this point.
+    pub fn outer_grouping_mut(&mut self, scope: usize) -> Option<&mut Grouping> {
+        let owner = self
+            .outer
+            .iter_mut()
+            .find(|outer| outer.is_query_beyond(scope))?;
+        owner.level.grouping.as_mut()
+    }
+}
