@@ -6,7 +6,7 @@
 
 mod key;
 mod level;
-mod within_group;
+pub(super) mod within_group;
 
 use std::convert::Infallible;
 
@@ -24,9 +24,10 @@ use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
 use super::name::Scope;
+use super::routine::callers;
 use super::select::sort_key;
 use super::state::{Clause, Nesting};
-use super::{Binder, type_of};
+use super::{Binder, collation, document, registry, type_of, zone};
 
 /// The aggregate calls that the binder has found in a query so far. Each has its own column.
 #[derive(Default, Clone)]
@@ -291,7 +292,7 @@ impl Binder<'_> {
             );
             return Err(self.at(failure, span));
         }
-        if self.outer_owner(arguments.iter()).is_some() {
+        if level::outer_owner(&self.levels, arguments.iter()).is_some() {
             let failure = Failure::unsupported("GROUPING of an outer query");
             return Err(self.at(failure, span));
         }
@@ -334,7 +335,7 @@ impl Binder<'_> {
             return self.call(name, bound.arguments, span);
         }
         let (id, returns) = (self.column_id(), bound.returns);
-        self.inherit_collation(id, &bound.arguments);
+        collation::inherit(&mut self.statement, id, &bound.arguments);
         let is_key = bound
             .arguments
             .first()
@@ -347,10 +348,10 @@ impl Binder<'_> {
                 .catalog_types
                 .insert(id, CatalogType::Oids);
         }
-        let owner = self.outer_owner(bound.expressions());
+        let owner = level::outer_owner(&self.levels, bound.expressions());
         let outer = owner.is_some();
         let grouping = match owner {
-            Some(owner) => self.grouping_around(owner, &mut bound)?,
+            Some(owner) => level::grouping_around(&mut self.levels, owner, &mut bound)?,
             None => self.levels.current.grouping.as_mut(),
         };
         let Some(grouping) = grouping else {
@@ -422,7 +423,7 @@ impl Binder<'_> {
                 ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e)) => {
                     let bound = self.expr(e)?;
                     arguments.push(match kind {
-                        AggregateKind::ArrayAgg => self.as_name(bound)?,
+                        AggregateKind::ArrayAgg => registry::as_name(self, bound)?,
                         _ if kind.is_json() => self.json_argument(bound)?,
                         _ => bound,
                     });
@@ -466,9 +467,9 @@ impl Binder<'_> {
                 "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list",
             ));
         }
-        self.collate_keys(&mut order)?;
+        collation::collate_keys(&self.statement, &mut order)?;
         if matches!(kind, AggregateKind::Min | AggregateKind::Max)
-            && self.apply_collation(&mut arguments)?
+            && collation::apply(&self.statement, &mut arguments)?
         {
             returns = DataType::Bytea;
         }
@@ -488,9 +489,9 @@ impl Binder<'_> {
 
     /// An argument of an aggregate that writes JSON, in the form in which it is shown.
     fn json_argument(&mut self, e: Expr) -> Result<Expr> {
-        let e = self.as_name(e)?;
+        let e = registry::as_name(self, e)?;
         let e = self.padded(e)?;
-        self.json_moment(e)
+        zone::json_moment(self, e)
     }
 
     /// Binds the condition of FILTER, in which neither aggregates nor window functions are allowed.
@@ -509,7 +510,7 @@ impl Binder<'_> {
         arguments: Vec<Expr>,
     ) -> Result<(Vec<Expr>, DataType)> {
         let kind = aggregate.kind;
-        let arguments = self.aggregated_fields(aggregate.fields, arguments)?;
+        let arguments = document::aggregated_fields(self, aggregate.fields, arguments)?;
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
         let (wanted, returns) = (aggregate.signature)(&Given {
             name,
@@ -691,7 +692,7 @@ impl Binder<'_> {
             scan.collection.has_key() && key.all(|k| grouped.contains(&scan.columns[*k]))
         });
         keyed
-            .inspect(|scan| self.need_index(&scan.collection, None))
+            .inspect(|scan| callers::need_index(self, &scan.collection, None))
             .is_some()
     }
 

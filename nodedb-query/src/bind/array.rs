@@ -14,7 +14,7 @@ use sqlparser::ast::{self, Spanned};
 
 use super::name::fold_case;
 use super::record::call;
-use super::{Binder, type_of};
+use super::{Binder, document, type_of, variable};
 
 /// Returns the elements of an `ARRAY[…]` constructor, or `None` for any other expression.
 pub(super) fn items_of(e: &ast::Expr) -> Option<&[ast::Expr]> {
@@ -67,12 +67,15 @@ impl Binder<'_> {
         }
         let items = items.iter().map(|item| self.expr(item));
         let mut items = items.collect::<Result<Vec<_>>>()?;
-        if items.iter().all(|item| self.is_field(item)) {
+        if items
+            .iter()
+            .all(|item| document::is_field(&self.statement, item))
+        {
             let texts = items.into_iter();
-            let texts = texts.map(|item| self.field_as(item, DataType::Text(None)));
+            let texts = texts.map(|item| document::field_as(self, item, DataType::Text(None)));
             items = texts.collect::<Result<_>>()?;
         }
-        let items = self.unified_fields(items)?;
+        let items = document::unified_fields(self, items)?;
         let common = common_type("ARRAY", items.iter().map(type_of));
         let common = common.map(plain).map_err(|f| self.at(f, span))?;
         let returns = array_type(common).map_err(|f| self.at(f, span))?;
@@ -148,7 +151,7 @@ impl Binder<'_> {
             return Ok((characters, 0));
         }
         let Some(CatalogType::Numbers(element)) = self.statement.columns.shown_as(&bound) else {
-            let first = i32::from(!self.starts_at_zero(&bound));
+            let first = i32::from(!variable::starts_at_zero(&self.statement, &bound));
             return Ok((bound, first));
         };
         let space = Expr::Constant(Value::Text(" ".to_owned()), DataType::Text(None));
@@ -162,7 +165,9 @@ impl Binder<'_> {
             None | Some(DataType::Text(_) | DataType::Int2 | DataType::Int4) => {
                 self.convert(step, DataType::Text(None), true)
             }
-            Some(_) if self.is_field(&step) => self.convert(step, DataType::Text(None), true),
+            Some(_) if document::is_field(&self.statement, &step) => {
+                self.convert(step, DataType::Text(None), true)
+            }
             Some(other) => {
                 let message = format!("subscript type {} is not supported", other.plain_name());
                 Err(Failure::new(SqlState::DatatypeMismatch, message)
@@ -178,7 +183,7 @@ impl Binder<'_> {
         chain: &[ast::AccessExpr],
     ) -> Result<Expr> {
         let span = root.span();
-        let (name, chain) = Self::leading_name(root, chain);
+        let (name, chain) = document::leading_name(root, chain);
         let (mut value, mut first) = match name {
             Some(parts) => self.array_operand(&ast::Expr::CompoundIdentifier(parts))?,
             None => self.array_operand(root)?,
@@ -200,16 +205,16 @@ impl Binder<'_> {
                 continue;
             }
             rest = behind;
-            let is_field = self.is_field(&value);
+            let is_field = document::is_field(&self.statement, &value);
             let subscript = match access {
                 ast::AccessExpr::Subscript(ast::Subscript::Index { index }) if is_field => {
                     let step = self.expr(index)?;
-                    value = self.step_into(value, step)?;
+                    value = document::step_into(self, value, step)?;
                     continue;
                 }
                 ast::AccessExpr::Dot(ast::Expr::Identifier(name)) if is_field => {
                     let step = Expr::Constant(Value::Text(fold_case(name)), DataType::Text(None));
-                    value = self.step_into(value, step)?;
+                    value = document::step_into(self, value, step)?;
                     continue;
                 }
                 ast::AccessExpr::Subscript(subscript) => subscript,
@@ -244,7 +249,10 @@ impl Binder<'_> {
     /// Converts an array subscript to `integer`.
     pub(super) fn position_in_array(&mut self, at: Expr) -> Result<Expr> {
         match type_of(&at) {
-            Some(from) if !casts_on_assignment(from, DataType::Int4) && !self.is_field(&at) => {
+            Some(from)
+                if !casts_on_assignment(from, DataType::Int4)
+                    && !document::is_field(&self.statement, &at) =>
+            {
                 Err(Failure::new(
                     SqlState::DatatypeMismatch,
                     "array subscript must have type integer",

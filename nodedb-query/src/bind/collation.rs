@@ -13,6 +13,7 @@ use sqlparser::ast;
 
 use super::Binder;
 use super::record::call;
+use super::state::Statement;
 
 /// The collation that the binder has derived for an expression. The default collation has no value of this type.
 #[derive(Clone, PartialEq, Debug)]
@@ -60,147 +61,149 @@ pub(super) fn text_of_key(key: Expr) -> Expr {
     call(&TEXT_OF_KEY, vec![key], DataType::Text(None))
 }
 
-impl Binder<'_> {
-    /// `e COLLATE name`.
-    pub(super) fn collate(&mut self, e: &ast::Expr, name: &ast::ObjectName) -> Result<Expr> {
-        let bound = self.typed(e)?;
-        let of = bound.data_type();
-        let name = checked_collation(name, of)?.unwrap_or(DEFAULT.to_owned());
-        if is_by_code_point(&name) && !self.statement.rows.has_collations {
-            return Ok(bound);
-        }
-        self.statement.rows.has_collations = true;
-        Ok(with_name(&COLLATE, bound, &name, of))
+/// `e COLLATE name`.
+pub(super) fn collate(
+    binder: &mut Binder<'_>,
+    e: &ast::Expr,
+    name: &ast::ObjectName,
+) -> Result<Expr> {
+    let bound = binder.typed(e)?;
+    let of = bound.data_type();
+    let name = checked_collation(name, of)?.unwrap_or(DEFAULT.to_owned());
+    if is_by_code_point(&name) && !binder.statement.rows.has_collations {
+        return Ok(bound);
     }
+    binder.statement.rows.has_collations = true;
+    Ok(with_name(&COLLATE, bound, &name, of))
+}
 
-    /// Notes the collation that a column of a table was declared with.
-    pub(super) fn declare_collation(&mut self, id: ColumnId, name: Option<&String>) {
-        if let Some(name) = name {
-            self.statement.rows.has_collations = true;
-            self.statement
-                .rows
-                .collations
-                .insert(id, Collation::Implicit(name.clone()));
-        }
-    }
-
-    /// Records the collation of the new column `id`, which holds the values of the expressions `from`. An explicit
-    /// collation of these expressions becomes implicit in the column.
-    pub(super) fn inherit_collation<'e>(
-        &mut self,
-        id: ColumnId,
-        from: impl IntoIterator<Item = &'e Expr>,
-    ) {
-        let found = match self.common_collation(from) {
-            Some(Collation::Explicit(name)) if name == DEFAULT => None,
-            Some(Collation::Explicit(name)) => Some(Collation::Implicit(name)),
-            other => other,
-        };
-        self.statement
+/// Notes the collation that a column of a table was declared with.
+pub(super) fn declare(statement: &mut Statement, id: ColumnId, name: Option<&String>) {
+    if let Some(name) = name {
+        statement.rows.has_collations = true;
+        statement
             .rows
             .collations
-            .extend(found.map(|found| (id, found)));
+            .insert(id, Collation::Implicit(name.clone()));
     }
+}
 
-    /// Records the collation of the new column `id`, derived from the two columns whose values it holds.
-    pub(super) fn unite_collations(&mut self, id: ColumnId, from: [ColumnId; 2]) {
-        self.inherit_collation(id, &from.map(|id| Expr::column(id, DataType::Text(None))));
-    }
+/// Records the collation of the new column `id`, which holds the values of the expressions `from`. An explicit
+/// collation of these expressions becomes implicit in the column.
+pub(super) fn inherit<'e>(
+    statement: &mut Statement,
+    id: ColumnId,
+    from: impl IntoIterator<Item = &'e Expr>,
+) {
+    let found = match common(statement, from) {
+        Some(Collation::Explicit(name)) if name == DEFAULT => None,
+        Some(Collation::Explicit(name)) => Some(Collation::Implicit(name)),
+        other => other,
+    };
+    statement
+        .rows
+        .collations
+        .extend(found.map(|found| (id, found)));
+}
 
-    pub(super) fn common_collation<'e>(
-        &self,
-        all: impl IntoIterator<Item = &'e Expr>,
-    ) -> Option<Collation> {
-        let all = all
-            .into_iter()
-            .take_while(|_| self.statement.rows.has_collations);
-        all.filter_map(|e| self.collation_of(e))
-            .reduce(Collation::with)
-    }
+/// Records the collation of the new column `id`, derived from the two columns whose values it holds.
+pub(super) fn unite(statement: &mut Statement, id: ColumnId, from: [ColumnId; 2]) {
+    inherit(
+        statement,
+        id,
+        &from.map(|id| Expr::column(id, DataType::Text(None))),
+    );
+}
 
-    fn collation_of(&self, e: &Expr) -> Option<Collation> {
-        match e {
-            Expr::Call {
-                function,
-                arguments,
-                ..
-            } if [COLLATE.name, KEY.name].contains(&function.name)
-                && let Some(Value::Text(name)) = arguments[1].constant() =>
-            {
-                match function.name == KEY.name {
-                    true => self.collation_of(&arguments[0]),
-                    false => Some(Collation::Explicit(name.clone())),
-                }
+pub(super) fn common<'e>(
+    statement: &Statement,
+    all: impl IntoIterator<Item = &'e Expr>,
+) -> Option<Collation> {
+    let all = all
+        .into_iter()
+        .take_while(|_| statement.rows.has_collations);
+    all.filter_map(|e| collation_of(statement, e))
+        .reduce(Collation::with)
+}
+
+fn collation_of(statement: &Statement, e: &Expr) -> Option<Collation> {
+    match e {
+        Expr::Call {
+            function,
+            arguments,
+            ..
+        } if [COLLATE.name, KEY.name].contains(&function.name)
+            && let Some(Value::Text(name)) = arguments[1].constant() =>
+        {
+            match function.name == KEY.name {
+                true => collation_of(statement, &arguments[0]),
+                false => Some(Collation::Explicit(name.clone())),
             }
-            Expr::Call {
-                function,
-                arguments,
-                ..
-            } if function.name == TEXT_OF_KEY.name => match &arguments[0] {
-                Expr::Column { id, .. } => self.statement.rows.collations.get(id).cloned(),
-                computed => self.common_collation(computed.children()),
-            },
-            _ if !is_collatable(e.data_type().element_or_self()) => None,
-            Expr::Column { id, .. } => self.statement.rows.collations.get(id).cloned(),
-            Expr::Subquery(query) => self
-                .statement
-                .rows
-                .collations
-                .get(&query.columns.first()?.0)
-                .cloned(),
-            _ => self.common_collation(e.children()),
         }
+        Expr::Call {
+            function,
+            arguments,
+            ..
+        } if function.name == TEXT_OF_KEY.name => match &arguments[0] {
+            Expr::Column { id, .. } => statement.rows.collations.get(id).cloned(),
+            computed => common(statement, computed.children()),
+        },
+        _ if !is_collatable(e.data_type().element_or_self()) => None,
+        Expr::Column { id, .. } => statement.rows.collations.get(id).cloned(),
+        Expr::Subquery(query) => statement
+            .rows
+            .collations
+            .get(&query.columns.first()?.0)
+            .cloned(),
+        _ => common(statement, e.children()),
     }
+}
 
-    /// Replaces the text operands of a comparison or sort with their collation keys, and returns true. Returns false and
-    /// changes nothing for other types, or if the collation orders by code point.
-    pub(super) fn apply_collation(&self, operands: &mut [Expr]) -> Result<bool> {
-        let Some(found) = self.common_collation(&*operands) else {
+/// Replaces the text operands of a comparison or sort with their collation keys, and returns true. Returns false and
+/// changes nothing for other types, or if the collation orders by code point.
+pub(super) fn apply(statement: &Statement, operands: &mut [Expr]) -> Result<bool> {
+    let Some(found) = common(statement, &*operands) else {
+        return Ok(false);
+    };
+    let hint = "Use a COLLATE clause to choose one.";
+    let name = match found {
+        Collation::Implicit(name) | Collation::Explicit(name) if is_by_code_point(&name) => {
             return Ok(false);
-        };
-        let hint = "Use a COLLATE clause to choose one.";
-        let name = match found {
-            Collation::Implicit(name) | Collation::Explicit(name) if is_by_code_point(&name) => {
-                return Ok(false);
-            }
-            Collation::Implicit(name) | Collation::Explicit(name) => name,
-            Collation::Indeterminate => {
-                let message = "could not determine which collation to use for string comparison";
-                return Err(Failure::new(SqlState::IndeterminateCollation, message).with_hint(hint));
-            }
-            Collation::Conflict => {
-                return Err(Failure::new(
-                    SqlState::CollationMismatch,
-                    "collation mismatch between explicit collations",
-                ));
-            }
-        };
-        for e in operands {
-            if !matches!(e.data_type(), DataType::Text(_) | DataType::Char(_)) {
-                let of = e.data_type().plain_name();
-                return Err(Failure::unsupported(format!(
-                    "ordering type {of} by collation \"{name}\""
-                )));
-            }
-            *e = with_name(
-                &KEY,
-                std::mem::replace(e, Expr::bool(true)),
-                &name,
-                DataType::Bytea,
-            );
         }
-        Ok(true)
+        Collation::Implicit(name) | Collation::Explicit(name) => name,
+        Collation::Indeterminate => {
+            let message = "could not determine which collation to use for string comparison";
+            return Err(Failure::new(SqlState::IndeterminateCollation, message).with_hint(hint));
+        }
+        Collation::Conflict => {
+            return Err(Failure::new(
+                SqlState::CollationMismatch,
+                "collation mismatch between explicit collations",
+            ));
+        }
+    };
+    for e in operands {
+        if !matches!(e.data_type(), DataType::Text(_) | DataType::Char(_)) {
+            let of = e.data_type().plain_name();
+            return Err(Failure::unsupported(format!(
+                "ordering type {of} by collation \"{name}\""
+            )));
+        }
+        *e = with_name(
+            &KEY,
+            std::mem::replace(e, Expr::bool(true)),
+            &name,
+            DataType::Bytea,
+        );
     }
+    Ok(true)
+}
 
-    /// Makes sort keys follow the collations of their expressions.
-    pub(super) fn collate_keys<'k>(
-        &self,
-        keys: impl IntoIterator<Item = &'k mut SortKey>,
-    ) -> Result<()> {
-        let mut keys = keys.into_iter();
-        keys.try_for_each(|key| {
-            self.apply_collation(std::slice::from_mut(&mut key.expr))
-                .map(drop)
-        })
-    }
+/// Makes sort keys follow the collations of their expressions.
+pub(super) fn collate_keys<'k>(
+    statement: &Statement,
+    keys: impl IntoIterator<Item = &'k mut SortKey>,
+) -> Result<()> {
+    let mut keys = keys.into_iter();
+    keys.try_for_each(|key| apply(statement, std::slice::from_mut(&mut key.expr)).map(drop))
 }

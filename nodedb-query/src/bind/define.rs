@@ -17,12 +17,12 @@ use nodedb_types::text::{Style, parse_in};
 use nodedb_types::{Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
 
-use super::Binder;
 use super::derived::is_fixed;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope};
-use super::resolution::policy_resolutions;
-use super::resolve::Resolver;
+use super::resolution::{self, policy_resolutions};
+use super::resolve::{self, Resolver};
+use super::{Binder, domain, policy, style, variable};
 use crate::context::BindContext;
 
 /// Validates the defaults, generated columns and CHECK constraints of a new or altered collection. `before` is its previous
@@ -35,13 +35,13 @@ pub fn check_definitions(
     let mut binder = Binder::new(context, &[]);
     binder.definition.begin().is_row_expression = true;
     for target in 0..collection.columns.len() {
-        let default = binder.default_of(collection, target)?;
+        let default = default_of(&mut binder, collection, target)?;
         if default.has_subquery() {
             return Err(Failure::unsupported("a subquery in a DEFAULT expression"));
         }
     }
     let (_, relation) = binder.collection(collection.clone(), None)?;
-    binder.checks_of(collection, &relation)?;
+    checks_of(&mut binder, collection, &relation)?;
     check_generated(collection, before, context)?;
     match binder.statement.parameters.types.is_empty() {
         true => Ok(()),
@@ -59,8 +59,8 @@ pub fn check_policy(
     context: &BindContext<'_>,
 ) -> Result<()> {
     let mut binder = Binder::new(context, &[]);
-    let (scan, _) = binder.scan_of(collection)?;
-    binder.policy(collection, &scan.columns, condition)?;
+    let (scan, _) = scan_of(&mut binder, collection)?;
+    policy::stored_policy(&mut binder, collection, &scan.columns, condition)?;
     Ok(())
 }
 
@@ -75,10 +75,10 @@ pub fn policy_condition(
     // The table's own columns need their table's name only in subqueries.
     for qualifies_from in [Some(2), None] {
         let mut binder = Binder::new(context, &[]);
-        let (scan, _) = binder.scan_of(collection)?;
+        let (scan, _) = scan_of(&mut binder, collection)?;
         binder.source.reads.clear();
         binder.definition.begin().resolver = Some(Resolver::qualifying(qualifies_from));
-        let bound = binder.new_policy(collection, &scan.columns, written)?;
+        let bound = policy::new_policy(&mut binder, collection, &scan.columns, written)?;
         let is_temporary = |(name, _): &(RelationName, usize)| name.is_temporary();
         if !collection.name.is_temporary() && binder.source.reads.iter().any(is_temporary) {
             return Err(Failure::unsupported(
@@ -100,10 +100,10 @@ pub fn policy_condition(
             text: binder.definition.take_edits().text(written),
             reads: binder.source.reads,
         };
-        let mut binder = Binder::recording(context);
-        let (scan, _) = binder.scan_of(collection)?;
+        let mut binder = resolution::recording(context);
+        let (scan, _) = scan_of(&mut binder, collection)?;
         binder.definition.begin().resolver = Some(Resolver::qualifying(qualifies_from));
-        binder.new_policy(collection, &scan.columns, written)?;
+        policy::new_policy(&mut binder, collection, &scan.columns, written)?;
         if policy_resolutions(collection, &condition, context).ok()
             == binder.definition.take_resolutions()
         {
@@ -123,8 +123,8 @@ pub fn check_transform(
     context: &BindContext<'_>,
 ) -> Result<bool> {
     let mut binder = Binder::new(context, &[]);
-    let (_, relation) = binder.scan_of(collection)?;
-    let value = binder.over(collection, &relation, expression)?;
+    let (_, relation) = scan_of(&mut binder, collection)?;
+    let value = over(&mut binder, collection, &relation, expression)?;
     match value.has_subquery() {
         true => Err(Failure::unsupported("a subquery in a transform expression")),
         false => Ok(value.is_volatile() || value.calls_routine()),
@@ -143,9 +143,9 @@ pub struct Reads {
 /// Returns the columns that a collection's CHECK constraints and generated columns read.
 pub fn reads_of(collection: &Arc<Collection>, context: &BindContext<'_>) -> Result<Reads> {
     let mut binder = Binder::new(context, &[]);
-    let (scan, relation) = binder.scan_of(collection)?;
-    let checks = binder.checks_of(collection, &relation)?.into_iter();
-    let generated = binder.generated_of(collection, &relation)?.into_iter();
+    let (scan, relation) = scan_of(&mut binder, collection)?;
+    let checks = checks_of(&mut binder, collection, &relation)?.into_iter();
+    let generated = generated_of(&mut binder, collection, &relation)?.into_iter();
     Ok(Reads {
         checks: checks.map(|(_, e)| read_by(&e, &scan)).collect(),
         generated: generated.map(|(at, e)| (at, read_by(&e, &scan))).collect(),
@@ -172,11 +172,11 @@ pub fn literal_types(
         types
     }
     let mut binder = Binder::new(context, &[]);
-    let (_, relation) = binder.scan_of(collection)?;
-    let checks = types(binder.checks_of(collection, &relation)?);
-    let mut indexed = binder.generated_of(collection, &relation)?;
+    let (_, relation) = scan_of(&mut binder, collection)?;
+    let checks = types(checks_of(&mut binder, collection, &relation)?);
+    let mut indexed = generated_of(&mut binder, collection, &relation)?;
     for condition in conditions {
-        indexed.push((0, binder.over(collection, &relation, condition)?));
+        indexed.push((0, over(&mut binder, collection, &relation, condition)?));
     }
     Ok([checks, types(indexed)])
 }
@@ -188,9 +188,9 @@ pub fn reads_in(
     context: &BindContext<'_>,
 ) -> Result<BTreeSet<usize>> {
     let mut binder = Binder::new(context, &[]);
-    let (scan, relation) = binder.scan_of(collection)?;
+    let (scan, relation) = scan_of(&mut binder, collection)?;
     Ok(read_by(
-        &binder.over(collection, &relation, expression)?,
+        &over(&mut binder, collection, &relation, expression)?,
         &scan,
     ))
 }
@@ -207,8 +207,8 @@ pub fn type_over(
     context: &BindContext<'_>,
 ) -> Result<DataType> {
     let mut binder = Binder::new(context, &[]);
-    let (_, relation) = binder.scan_of(collection)?;
-    let bound = binder.over(collection, &relation, expression)?;
+    let (_, relation) = scan_of(&mut binder, collection)?;
+    let bound = over(&mut binder, collection, &relation, expression)?;
     Ok(binder.resolve_unknown(bound)?.data_type())
 }
 
@@ -237,11 +237,11 @@ pub(super) fn check_generated(
         };
         let mut binder = Binder::new(&context, &[]);
         binder.definition.begin().is_row_expression = true;
-        let (scan, relation) = binder.scan_of(collection)?;
+        let (scan, relation) = scan_of(&mut binder, collection)?;
         let mut generated = Vec::new();
         for (at, column) in collection.columns.iter().enumerate() {
             binder.statement.has_passing_constants = false;
-            let Some(e) = binder.generated_at(collection, &relation, at)? else {
+            let Some(e) = generated_at(&mut binder, collection, &relation, at)? else {
                 continue;
             };
             let reads = read_by(&e, &scan).into_iter().chain([at]);
@@ -309,7 +309,7 @@ pub fn is_default_volatile(
     target: usize,
     context: &BindContext<'_>,
 ) -> Result<bool> {
-    let default = Binder::new(context, &[]).default_of(collection, target)?;
+    let default = default_of(&mut Binder::new(context, &[]), collection, target)?;
     Ok(default.is_volatile() || default.calls_routine())
 }
 
@@ -347,169 +347,173 @@ pub(super) fn check_lasts(text: &str, data_type: DataType) -> Result<()> {
     .with_hint(format!("Write the time zone as well, such as '{text}+00'.")))
 }
 
-impl Binder<'_> {
-    /// Returns the default expression of the column `target`, for a statement that gives it no value.
-    pub(super) fn default_of(&mut self, collection: &Collection, target: usize) -> Result<Expr> {
-        let column = &collection.columns[target];
-        let inherited = self.domain_default(column.domain)?;
-        let given = column.default.as_ref().or(inherited.as_ref());
-        // A generated one is computed when the rest of the row is known.
-        let Some(text) = given.filter(|_| !column.is_generated) else {
-            return Ok(Expr::Constant(Value::Null, column.data_type));
-        };
-        if let Some(known) = self.statement.defaults.get(&(collection.id, target)) {
-            return Ok(known.clone());
+/// Returns the default expression of the column `target`, for a statement that gives it no value.
+pub(super) fn default_of(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    target: usize,
+) -> Result<Expr> {
+    let column = &collection.columns[target];
+    let inherited = domain::default_value(binder.context, column.domain)?;
+    let given = column.default.as_ref().or(inherited.as_ref());
+    // A generated one is computed when the rest of the row is known.
+    let Some(text) = given.filter(|_| !column.is_generated) else {
+        return Ok(Expr::Constant(Value::Null, column.data_type));
+    };
+    if let Some(known) = binder.statement.defaults.get(&(collection.id, target)) {
+        return Ok(known.clone());
+    }
+    let bound = resolve::unresolved(binder, |binder| {
+        let bound = stored_default(binder, text)?;
+        binder.assigned(collection, target, bound)
+    })?;
+    let place = (collection.id, target);
+    binder.statement.defaults.insert(place, bound.clone());
+    Ok(bound)
+}
+
+/// Parses and binds the stored default of a column or a domain, without casting it to the target type.
+pub(super) fn stored_default(binder: &mut Binder<'_>, text: &str) -> Result<Expr> {
+    let written = parse::expression(text)?;
+    binder.levels.scopes.push(Scope::default());
+    // It is kept with names that do not depend on who reads them.
+    let path = std::mem::take(&mut binder.source.path);
+    let bound = variable::without_variables(binder, |binder| binder.expr(&written));
+    binder.source.path = path;
+    binder.levels.scopes.pop();
+    // No column is in scope, so each reference to one is a name that does not exist.
+    bound.map_err(|failure| match failure.code() {
+        SqlState::UndefinedColumn => {
+            Failure::unsupported("a column reference in a DEFAULT expression")
         }
-        let bound = self.unresolved(|binder| {
-            let bound = binder.stored_default(text)?;
-            binder.assigned(collection, target, bound)
-        })?;
-        let place = (collection.id, target);
-        self.statement.defaults.insert(place, bound.clone());
-        Ok(bound)
-    }
+        _ => failure,
+    })
+}
 
-    /// Parses and binds the stored default of a column or a domain, without casting it to the target type.
-    pub(super) fn stored_default(&mut self, text: &str) -> Result<Expr> {
-        let written = parse::expression(text)?;
-        self.levels.scopes.push(Scope::default());
-        // It is kept with names that do not depend on who reads them.
-        let path = std::mem::take(&mut self.source.path);
-        let bound = self.without_variables(|binder| binder.expr(&written));
-        self.source.path = path;
-        self.levels.scopes.pop();
-        // No column is in scope, so each reference to one is a name that does not exist.
-        bound.map_err(|failure| match failure.code() {
-            SqlState::UndefinedColumn => {
-                Failure::unsupported("a column reference in a DEFAULT expression")
-            }
-            _ => failure,
-        })
+pub(super) fn scan_of(
+    binder: &mut Binder<'_>,
+    collection: &Arc<Collection>,
+) -> Result<(Scan, NamedRelation)> {
+    match binder.collection(collection.clone(), None)? {
+        (Rel::Scan(scan), relation) => Ok((scan, relation)),
+        _ => Err(Failure::internal("a collection that is no scan")),
     }
+}
 
-    pub(super) fn scan_of(
-        &mut self,
-        collection: &Arc<Collection>,
-    ) -> Result<(Scan, NamedRelation)> {
-        match self.collection(collection.clone(), None)? {
-            (Rel::Scan(scan), relation) => Ok((scan, relation)),
-            _ => Err(Failure::internal("a collection that is no scan")),
-        }
+/// Parses and binds an expression that may refer only to the columns of a collection.
+pub(super) fn over(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    relation: &NamedRelation,
+    text: &str,
+) -> Result<Expr> {
+    let written = parse::expression(text)?;
+    resolve::unresolved(binder, |binder| {
+        over_tree(binder, collection, relation, &written)
+    })
+}
+
+/// Binds an already parsed expression that may refer only to the columns of a collection.
+pub(super) fn over_tree(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    relation: &NamedRelation,
+    written: &ast::Expr,
+) -> Result<Expr> {
+    binder.levels.scopes.push(own_scope(collection, relation));
+    let bound = binder.of_row(false, |b| b.defining(relation, |b| b.expr(written)));
+    binder.levels.scopes.pop();
+    bound
+}
+
+/// Binds the expressions of a collection's generated columns over the columns of `relation`. Returns each with its
+/// column's position.
+pub(super) fn generated_of(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    relation: &NamedRelation,
+) -> Result<Vec<(usize, Expr)>> {
+    let mut generated = Vec::new();
+    for at in 0..collection.columns.len() {
+        let bound = generated_at(binder, collection, relation, at)?;
+        generated.extend(bound.map(|bound| (at, bound)));
     }
+    Ok(generated)
+}
 
-    /// Parses and binds an expression that may refer only to the columns of a collection.
-    pub(super) fn over(
-        &mut self,
-        collection: &Collection,
-        relation: &NamedRelation,
-        text: &str,
-    ) -> Result<Expr> {
-        let written = parse::expression(text)?;
-        self.unresolved(|binder| binder.over_tree(collection, relation, &written))
+/// The expression of one column, if it is generated.
+fn generated_at(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    relation: &NamedRelation,
+    at: usize,
+) -> Result<Option<Expr>> {
+    let column = &collection.columns[at];
+    let (true, Some(text)) = (column.is_generated, &column.default) else {
+        return Ok(None);
+    };
+    let bound = style::in_default_formats(binder, |binder| {
+        let bound = over(binder, collection, relation, text)?;
+        binder.assigned(collection, at, bound)
+    });
+    bound.map(Some)
+}
+
+/// Binds the expressions of a collection's hidden generated columns, on which expression indexes are built. `all` lists
+/// the collection's columns as the statement sees them.
+pub(super) fn computed_of(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    all: &[NamedColumn],
+) -> Result<Vec<(ColumnId, Expr)>> {
+    let is_computed = |at: &usize| {
+        let column = &collection.columns[*at];
+        column.is_hidden && column.is_generated
+    };
+    if !(0..all.len()).any(|at| is_computed(&at)) {
+        return Ok(Vec::new());
     }
+    // By their own names, whatever the statement or a view calls them.
+    let own = collection.shown().map(|(at, _)| all[at].clone());
+    let mut own = named(collection.name.to_string(), own.collect(), None)?;
+    own.document = collection.document().map(|at| all[at].id);
+    let generated = binder
+        .of_row(true, |b| generated_of(b, collection, &own))?
+        .into_iter();
+    let computed = generated.filter(|(at, _)| is_computed(at));
+    Ok(computed.map(|(at, e)| (all[at].id, e)).collect())
+}
 
-    /// Binds an already parsed expression that may refer only to the columns of a collection.
-    pub(super) fn over_tree(
-        &mut self,
-        collection: &Collection,
-        relation: &NamedRelation,
-        written: &ast::Expr,
-    ) -> Result<Expr> {
-        self.levels.scopes.push(own_scope(collection, relation));
-        let bound = self.of_row(false, |b| b.defining(relation, |b| b.expr(written)));
-        self.levels.scopes.pop();
-        bound
-    }
-
-    /// Binds the expressions of a collection's generated columns over the columns of `relation`. Returns each with its
-    /// column's position.
-    pub(super) fn generated_of(
-        &mut self,
-        collection: &Collection,
-        relation: &NamedRelation,
-    ) -> Result<Vec<(usize, Expr)>> {
-        let mut generated = Vec::new();
-        for at in 0..collection.columns.len() {
-            let bound = self.generated_at(collection, relation, at)?;
-            generated.extend(bound.map(|bound| (at, bound)));
-        }
-        Ok(generated)
-    }
-
-    /// The expression of one column, if it is generated.
-    fn generated_at(
-        &mut self,
-        collection: &Collection,
-        relation: &NamedRelation,
-        at: usize,
-    ) -> Result<Option<Expr>> {
-        let column = &collection.columns[at];
-        let (true, Some(text)) = (column.is_generated, &column.default) else {
-            return Ok(None);
-        };
-        let bound = self.in_default_formats(|binder| {
-            let bound = binder.over(collection, relation, text)?;
-            binder.assigned(collection, at, bound)
+/// Binds the CHECK constraints of a collection over the columns of `relation`. Returns each with its name.
+pub(super) fn checks_of(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    relation: &NamedRelation,
+) -> Result<Vec<(String, Expr)>> {
+    let mut conditions = Vec::with_capacity(collection.checks.len());
+    for check in &collection.checks {
+        let written = parse::expression(&check.condition)?;
+        binder.levels.scopes.push(own_scope(collection, relation));
+        let bound = binder.defining(relation, |binder| {
+            binder.of_row(false, |b| {
+                b.clause_condition(&written, "CHECK", "check constraints")
+            })
         });
-        bound.map(Some)
-    }
-
-    /// Binds the expressions of a collection's hidden generated columns, on which expression indexes are built. `all` lists
-    /// the collection's columns as the statement sees them.
-    pub(super) fn computed_of(
-        &mut self,
-        collection: &Collection,
-        all: &[NamedColumn],
-    ) -> Result<Vec<(ColumnId, Expr)>> {
-        let is_computed = |at: &usize| {
-            let column = &collection.columns[*at];
-            column.is_hidden && column.is_generated
-        };
-        if !(0..all.len()).any(|at| is_computed(&at)) {
-            return Ok(Vec::new());
+        binder.levels.scopes.pop();
+        let bound = bound?;
+        if bound.has_subquery() {
+            return Err(Failure::unsupported("a subquery in a check constraint"));
         }
-        // By their own names, whatever the statement or a view calls them.
-        let own = collection.shown().map(|(at, _)| all[at].clone());
-        let mut own = named(collection.name.to_string(), own.collect(), None)?;
-        own.document = collection.document().map(|at| all[at].id);
-        let generated = self
-            .of_row(true, |b| b.generated_of(collection, &own))?
-            .into_iter();
-        let computed = generated.filter(|(at, _)| is_computed(at));
-        Ok(computed.map(|(at, e)| (all[at].id, e)).collect())
-    }
-
-    /// Binds the CHECK constraints of a collection over the columns of `relation`. Returns each with its name.
-    pub(super) fn checks_of(
-        &mut self,
-        collection: &Collection,
-        relation: &NamedRelation,
-    ) -> Result<Vec<(String, Expr)>> {
-        let mut conditions = Vec::with_capacity(collection.checks.len());
-        for check in &collection.checks {
-            let written = parse::expression(&check.condition)?;
-            self.levels.scopes.push(own_scope(collection, relation));
-            let bound = self.defining(relation, |binder| {
-                binder.of_row(false, |b| {
-                    b.clause_condition(&written, "CHECK", "check constraints")
-                })
-            });
-            self.levels.scopes.pop();
-            let bound = bound?;
-            if bound.has_subquery() {
-                return Err(Failure::unsupported("a subquery in a check constraint"));
-            }
-            if bound.sequence_calls() > 0 {
-                return Err(Failure::unsupported(
-                    "calling a sequence function in a check constraint",
-                ));
-            }
-            debug_assert_eq!(bound.data_type(), DataType::Bool);
-            conditions.push((check.name.clone(), bound));
+        if bound.sequence_calls() > 0 {
+            return Err(Failure::unsupported(
+                "calling a sequence function in a check constraint",
+            ));
         }
-        conditions.extend(self.domain_checks(collection, relation)?);
-        Ok(conditions)
+        debug_assert_eq!(bound.data_type(), DataType::Bool);
+        conditions.push((check.name.clone(), bound));
     }
+    conditions.extend(domain::checks(binder, collection, relation)?);
+    Ok(conditions)
 }
 
 /// Where expressions of a definition are bound, which know the collection by its own name.

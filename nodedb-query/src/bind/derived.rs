@@ -12,7 +12,7 @@ use nodedb_expr::function::user_type::DOMAIN_CHECK;
 use nodedb_expr::volatility::Volatility;
 use nodedb_types::{Collection, DataType, Result, Value, text};
 
-use super::Binder;
+use super::{Binder, define};
 use crate::context::BindContext;
 
 /// The bound expressions of a table's generated columns, the hidden ones included.
@@ -21,8 +21,8 @@ pub struct Derived(Vec<(usize, Expr)>);
 impl Derived {
     pub fn of(table: &Arc<Collection>, context: &BindContext<'_>) -> Result<Derived> {
         let mut binder = Binder::new(context, &[]);
-        let (_, relation) = binder.scan_of(table)?;
-        binder.generated_of(table, &relation).map(Derived)
+        let (_, relation) = define::scan_of(&mut binder, table)?;
+        define::generated_of(&mut binder, table, &relation).map(Derived)
     }
 
     /// Returns the positions of the generated columns whose expression differs from the one in `before`.
@@ -83,16 +83,19 @@ pub struct RowRules(Vec<(RowRule, Expr)>);
 impl RowRules {
     pub fn of(table: &Arc<Collection>, context: &BindContext<'_>) -> Result<RowRules> {
         let mut binder = Binder::new(context, &[]);
-        let (_, relation) = binder.scan_of(table)?;
+        let (_, relation) = define::scan_of(&mut binder, table)?;
         let mut all = Vec::new();
-        for (at, (name, e)) in binder.checks_of(table, &relation)?.into_iter().enumerate() {
+        for (at, (name, e)) in define::checks_of(&mut binder, table, &relation)?
+            .into_iter()
+            .enumerate()
+        {
             let rule = match table.checks.get(at) {
                 Some(check) => check.is_valid.then_some(RowRule::Check(at)),
                 None => table.column(&name).map(RowRule::Domain),
             };
             all.extend(rule.map(|rule| (rule, e)));
         }
-        let generated = binder.generated_of(table, &relation)?.into_iter();
+        let generated = define::generated_of(&mut binder, table, &relation)?.into_iter();
         all.extend(generated.map(|(at, e)| (RowRule::Generated(at), e)));
         Ok(RowRules(all))
     }
@@ -215,8 +218,8 @@ pub fn seeks_in_document(
     context: &BindContext<'_>,
 ) -> Result<bool> {
     let mut binder = Binder::new(context, &[]);
-    let (_, relation) = binder.scan_of(table)?;
-    let bound = binder.over(table, &relation, expression)?;
+    let (_, relation) = define::scan_of(&mut binder, table)?;
+    let bound = define::over(&mut binder, table, &relation, expression)?;
     let seeks = |document: ColumnId| bound.any(|e| seeks(e, document, field));
     Ok(relation.document.is_some_and(seeks))
 }

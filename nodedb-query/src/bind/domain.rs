@@ -17,7 +17,7 @@ use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope};
 use super::record::call;
 use super::shared::with_shared;
-use super::{Binder, type_of};
+use super::{Binder, define, resolve, type_of};
 use crate::context::BindContext;
 
 /// Checks the default and the constraints of a domain.
@@ -27,7 +27,7 @@ pub fn check_domain(name: &str, domain: &Domain, context: &BindContext<'_>) -> R
     binder.definition.begin().is_row_expression = true;
     for check in &domain.checks {
         let id = binder.column_id();
-        let bound = binder.domain_condition(&check.condition, id, of)?;
+        let bound = condition(&mut binder, &check.condition, id, of)?;
         if bound.has_subquery() {
             return Err(Failure::unsupported("a subquery in a check constraint"));
         }
@@ -38,7 +38,7 @@ pub fn check_domain(name: &str, domain: &Domain, context: &BindContext<'_>) -> R
         }
     }
     if let Some(text) = &domain.default {
-        let bound = binder.stored_default(text)?;
+        let bound = define::stored_default(&mut binder, text)?;
         if let Some(from) = type_of(&bound).filter(|from| !casts_on_assignment(*from, of)) {
             let (of, from) = (of.plain_name(), from.plain_name());
             let message = format!(
@@ -63,120 +63,125 @@ fn text(value: &str) -> Expr {
     Expr::Constant(Value::Text(value.to_owned()), DataType::Text(None))
 }
 
-impl Binder<'_> {
-    /// A domain and those that it is declared over, the innermost first.
-    fn domain_chain(&self, id: CollectionId) -> Result<Vec<Arc<UserType>>> {
-        let (mut chain, mut next) = (Vec::new(), Some(id));
-        while let Some(id) = next {
-            nodedb_types::budget::tick();
-            let found = self.context.catalog.type_by_id(id);
-            let found =
-                found.ok_or_else(|| Failure::internal("a domain that is not in the catalog"))?;
-            next = found.as_domain().and_then(|domain| domain.base.domain);
-            chain.push(found);
-        }
-        chain.reverse();
-        Ok(chain)
+/// A domain and those that it is declared over, the innermost first.
+fn domain_chain(context: &BindContext<'_>, id: CollectionId) -> Result<Vec<Arc<UserType>>> {
+    let (mut chain, mut next) = (Vec::new(), Some(id));
+    while let Some(id) = next {
+        nodedb_types::budget::tick();
+        let found = context.catalog.type_by_id(id);
+        let found =
+            found.ok_or_else(|| Failure::internal("a domain that is not in the catalog"))?;
+        next = found.as_domain().and_then(|domain| domain.base.domain);
+        chain.push(found);
     }
+    chain.reverse();
+    Ok(chain)
+}
 
-    /// Binds the condition of a domain constraint, with `VALUE` standing for the column `id`.
-    pub(super) fn domain_condition(
-        &mut self,
-        condition: &str,
-        id: ColumnId,
-        data_type: DataType,
-    ) -> Result<Expr> {
-        let written = parse::expression(condition)?;
-        let name = "value".to_owned();
-        let scope = Scope {
-            relations: vec![named(
-                String::new(),
-                vec![NamedColumn {
-                    name,
-                    id,
-                    data_type,
-                }],
-                None,
-            )?],
-            merged: Vec::new(),
-        };
-        let path = std::mem::take(&mut self.source.path);
-        let bound = self.seeing(0, |binder| {
-            binder.levels.scopes.push(scope);
-            let bound = binder.without_sets(|binder| {
-                binder.of_row(false, |binder| {
-                    binder.clause_condition(&written, "CHECK", "check constraints")
-                })
-            });
-            binder.levels.scopes.pop();
-            bound
+/// Binds the condition of a domain constraint, with `VALUE` standing for the column `id`.
+pub(super) fn condition(
+    binder: &mut Binder<'_>,
+    condition: &str,
+    id: ColumnId,
+    data_type: DataType,
+) -> Result<Expr> {
+    let written = parse::expression(condition)?;
+    let name = "value".to_owned();
+    let scope = Scope {
+        relations: vec![named(
+            String::new(),
+            vec![NamedColumn {
+                name,
+                id,
+                data_type,
+            }],
+            None,
+        )?],
+        merged: Vec::new(),
+    };
+    let path = std::mem::take(&mut binder.source.path);
+    let bound = binder.seeing(0, |binder| {
+        binder.levels.scopes.push(scope);
+        let bound = binder.without_sets(|binder| {
+            binder.of_row(false, |binder| {
+                binder.clause_condition(&written, "CHECK", "check constraints")
+            })
         });
-        self.source.path = path;
+        binder.levels.scopes.pop();
         bound
-    }
+    });
+    binder.source.path = path;
+    bound
+}
 
-    /// Wraps a value of a domain's base type in a check that fails if the value violates the domain's constraints.
-    pub(super) fn in_domain(&mut self, value: Expr, domain: CollectionId) -> Result<Expr> {
-        let chain = self.domain_chain(domain)?;
-        let domains = || chain.iter().filter_map(|one| one.as_domain());
-        let not_null = domains().any(|domain| domain.not_null);
-        if !not_null && domains().all(|domain| domain.checks.is_empty()) {
-            return Ok(value);
-        }
-        let (id, data_type) = (self.column_id(), value.data_type());
-        let (value, shared) = self.share(value);
-        let name = chain
-            .last()
-            .map(|own| own.name.wanted())
-            .unwrap_or_default();
-        let mut arguments = vec![self.copy(&value)?, text(&name), Expr::bool(not_null)];
-        // What the constraints name is no part of a view that casts to the domain.
-        let resolutions = self.definition.take_resolutions();
-        for check in domains().flat_map(|domain| &domain.checks) {
-            let bind = |binder: &mut Self| binder.domain_condition(&check.condition, id, data_type);
-            let condition = self.nested(|binder| binder.unresolved(bind))?;
-            if shared.is_some() && condition.any(|part| matches!(part, Expr::With(..))) {
-                return Err(Failure::unsupported(
-                    "a cast of this expression to this domain",
-                ));
-            }
-            let is_value = |part: &Expr| matches!(part, Expr::Column { id: own, .. } if *own == id);
-            let condition = condition.replace(&|part| is_value(part).then(|| value.clone()));
-            arguments.extend([self.copy(&condition)?, text(&check.name)]);
-        }
-        self.definition.restore_resolutions(resolutions);
-        Ok(with_shared(
-            shared,
-            call(&DOMAIN_CHECK, arguments, data_type),
-        ))
+/// Wraps a value of a domain's base type in a check that fails if the value violates the domain's constraints.
+pub(super) fn in_domain(
+    binder: &mut Binder<'_>,
+    value: Expr,
+    domain: CollectionId,
+) -> Result<Expr> {
+    let chain = domain_chain(binder.context, domain)?;
+    let domains = || chain.iter().filter_map(|one| one.as_domain());
+    let not_null = domains().any(|domain| domain.not_null);
+    if !not_null && domains().all(|domain| domain.checks.is_empty()) {
+        return Ok(value);
     }
+    let (id, data_type) = (binder.column_id(), value.data_type());
+    let (value, shared) = binder.share(value);
+    let name = chain
+        .last()
+        .map(|own| own.name.wanted())
+        .unwrap_or_default();
+    let mut arguments = vec![binder.copy(&value)?, text(&name), Expr::bool(not_null)];
+    // What the constraints name is no part of a view that casts to the domain.
+    let resolutions = binder.definition.take_resolutions();
+    for check in domains().flat_map(|domain| &domain.checks) {
+        let bind = |binder: &mut Binder<'_>| condition(binder, &check.condition, id, data_type);
+        let condition = binder.nested(|binder| resolve::unresolved(binder, bind))?;
+        if shared.is_some() && condition.any(|part| matches!(part, Expr::With(..))) {
+            return Err(Failure::unsupported(
+                "a cast of this expression to this domain",
+            ));
+        }
+        let is_value = |part: &Expr| matches!(part, Expr::Column { id: own, .. } if *own == id);
+        let condition = condition.replace(&|part| is_value(part).then(|| value.clone()));
+        arguments.extend([binder.copy(&condition)?, text(&check.name)]);
+    }
+    binder.definition.restore_resolutions(resolutions);
+    Ok(with_shared(
+        shared,
+        call(&DOMAIN_CHECK, arguments, data_type),
+    ))
+}
 
-    /// Returns the default of a domain, or else the default that it inherits from an underlying domain.
-    pub(super) fn domain_default(&self, domain: Option<CollectionId>) -> Result<Option<String>> {
-        let chain = domain.map(|id| self.domain_chain(id)).transpose()?;
-        let mut outermost_first = chain.iter().flatten().rev();
-        Ok(outermost_first.find_map(|one| one.as_domain()?.default.clone()))
-    }
+/// Returns the default of a domain, or else the default that it inherits from an underlying domain.
+pub(super) fn default_value(
+    context: &BindContext<'_>,
+    domain: Option<CollectionId>,
+) -> Result<Option<String>> {
+    let chain = domain.map(|id| domain_chain(context, id)).transpose()?;
+    let mut outermost_first = chain.iter().flatten().rev();
+    Ok(outermost_first.find_map(|one| one.as_domain()?.default.clone()))
+}
 
-    /// Returns a check condition for each column whose type is a domain. On a violation, the condition raises an error
-    /// instead of returning false.
-    pub(super) fn domain_checks(
-        &mut self,
-        collection: &Collection,
-        relation: &NamedRelation,
-    ) -> Result<Vec<(String, Expr)>> {
-        let mut conditions = Vec::new();
-        for ((_, column), named) in collection.shown().zip(&relation.columns) {
-            let Some(domain) = column.domain else {
-                continue;
-            };
-            let checked = self.in_domain(Expr::column(named.id, named.data_type), domain)?;
-            if !matches!(checked, Expr::Column { .. }) {
-                let is_null = Expr::IsNull(Box::new(checked));
-                let is_known = Expr::IsNull(Box::new(is_null)).negate();
-                conditions.push((column.name.clone(), is_known));
-            }
+/// Returns a check condition for each column whose type is a domain. On a violation, the condition raises an error
+/// instead of returning false.
+pub(super) fn checks(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    relation: &NamedRelation,
+) -> Result<Vec<(String, Expr)>> {
+    let mut conditions = Vec::new();
+    for ((_, column), named) in collection.shown().zip(&relation.columns) {
+        let Some(domain) = column.domain else {
+            continue;
+        };
+        let checked = in_domain(binder, Expr::column(named.id, named.data_type), domain)?;
+        if !matches!(checked, Expr::Column { .. }) {
+            let is_null = Expr::IsNull(Box::new(checked));
+            let is_known = Expr::IsNull(Box::new(is_null)).negate();
+            conditions.push((column.name.clone(), is_known));
         }
-        Ok(conditions)
     }
+    Ok(conditions)
 }

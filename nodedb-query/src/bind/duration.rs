@@ -112,49 +112,47 @@ pub(super) fn range(fields: IntervalFields) -> (Field, Field) {
     }
 }
 
-impl Binder<'_> {
-    /// Binds an interval literal such as `INTERVAL '1 2' DAY TO HOUR`.
-    pub(super) fn interval(&mut self, interval: &ast::Interval) -> Result<Expr> {
-        match &*interval.value {
-            ast::Expr::Value(value) => super::expression::string_value(&value.value)?,
-            _ => return Err(Failure::unsupported("INTERVAL of an expression")),
-        };
-        let first = interval.leading_field.as_ref().map(field).transpose()?;
-        let last = interval.last_field.as_ref().map(field).transpose()?;
-        let digits = match (first, interval.leading_precision) {
-            (Some(Field::Second), digits) => digits,
-            (_, None) => interval.fractional_seconds_precision,
-            (_, Some(_)) => {
-                let message = "syntax error at or near \"(\"";
-                return Err(Failure::new(SqlState::SyntaxError, message));
-            }
-        };
-        self.interval_cast(&interval.value, first.zip(last.or(first)), digits)
-    }
-
-    /// Binds a cast to `interval`. The cast drops units smaller than the last field and rounds seconds to `digits` decimal
-    /// places.
-    pub(super) fn interval_cast(
-        &mut self,
-        e: &ast::Expr,
-        fields: Option<(Field, Field)>,
-        digits: Option<u64>,
-    ) -> Result<Expr> {
-        let span = e.span();
-        let bound = match (self.expr(e)?, fields) {
-            (Expr::Unknown(Unknown::Text(text, position)), Some((first, last))) => {
-                Expr::Unknown(Unknown::Text(spelled(&text, first, last)?, position))
-            }
-            (bound, _) => bound,
-        };
-        self.check_cast(&bound, DataType::Interval, span)?;
-        let mut value = self.convert(bound, DataType::Interval, true)?;
-        if let Some((_, last)) = fields.filter(|(_, last)| *last != Field::Second) {
-            let unit = Expr::Constant(last.name().into(), DataType::Text(None));
-            value = self.call("date_trunc", vec![unit, value], span)?;
+/// Binds an interval literal such as `INTERVAL '1 2' DAY TO HOUR`.
+pub(super) fn interval(binder: &mut Binder<'_>, interval: &ast::Interval) -> Result<Expr> {
+    match &*interval.value {
+        ast::Expr::Value(value) => super::expression::string_value(&value.value)?,
+        _ => return Err(Failure::unsupported("INTERVAL of an expression")),
+    };
+    let first = interval.leading_field.as_ref().map(field).transpose()?;
+    let last = interval.last_field.as_ref().map(field).transpose()?;
+    let digits = match (first, interval.leading_precision) {
+        (Some(Field::Second), digits) => digits,
+        (_, None) => interval.fractional_seconds_precision,
+        (_, Some(_)) => {
+            let message = "syntax error at or near \"(\"";
+            return Err(Failure::new(SqlState::SyntaxError, message));
         }
-        self.convert(value, with_precision(DataType::Interval, digits), true)
+    };
+    interval_cast(binder, &interval.value, first.zip(last.or(first)), digits)
+}
+
+/// Binds a cast to `interval`. The cast drops units smaller than the last field and rounds seconds to `digits` decimal
+/// places.
+pub(super) fn interval_cast(
+    binder: &mut Binder<'_>,
+    e: &ast::Expr,
+    fields: Option<(Field, Field)>,
+    digits: Option<u64>,
+) -> Result<Expr> {
+    let span = e.span();
+    let bound = match (binder.expr(e)?, fields) {
+        (Expr::Unknown(Unknown::Text(text, position)), Some((first, last))) => {
+            Expr::Unknown(Unknown::Text(spelled(&text, first, last)?, position))
+        }
+        (bound, _) => bound,
+    };
+    binder.check_cast(&bound, DataType::Interval, span)?;
+    let mut value = binder.convert(bound, DataType::Interval, true)?;
+    if let Some((_, last)) = fields.filter(|(_, last)| *last != Field::Second) {
+        let unit = Expr::Constant(last.name().into(), DataType::Text(None));
+        value = binder.call("date_trunc", vec![unit, value], span)?;
     }
+    binder.convert(value, with_precision(DataType::Interval, digits), true)
 }
 
 #[cfg(test)]

@@ -9,17 +9,20 @@ use nodedb_types::datatype::table::bit::BIT;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 
+use super::graph_table::path;
 use super::row::{is_row_call, row_of};
 use super::start::Start;
 use super::state::Clause;
-use super::{Binder, common_type_of, type_of};
+use super::{
+    Binder, catalog, collation, common_type_of, document, duration, registry, type_of, variable,
+};
 
 impl Binder<'_> {
     /// Binds an expression that must be boolean. `what` names the construct in the error message.
     pub(super) fn condition(&mut self, e: &ast::Expr, what: &str) -> Result<Expr> {
         let span = e.start();
         let bound = self.expr(e)?;
-        let is_open = bound.is_unknown() || self.is_field(&bound);
+        let is_open = bound.is_unknown() || document::is_field(&self.statement, &bound);
         if !is_open && bound.data_type() != DataType::Bool {
             let failure = Failure::new(
                 SqlState::DatatypeMismatch,
@@ -82,7 +85,7 @@ impl Binder<'_> {
                 if ident.quote_style.is_none()
                     && ident.value.eq_ignore_ascii_case("current_schema") =>
             {
-                Ok(self.current_schema())
+                Ok(catalog::current_schema(self))
             }
             E::Tuple(_) if nodedb_sql::extension::variadic(e).is_some() => {
                 Err(Failure::unsupported("VARIADIC here"))
@@ -97,7 +100,7 @@ impl Binder<'_> {
                 self.coerce(text, BIT)
             }
             E::TypedString(typed) => self.cast(&E::Value(typed.value.clone()), &typed.data_type),
-            E::Interval(interval) => self.interval(interval),
+            E::Interval(interval) => duration::interval(self, interval),
             E::BinaryOp { left, op, right } => self.binary(left, op, right),
             E::UnaryOp { op, expr } => self.unary(*op, expr),
             E::IsNull(e) => self.null_test(e, true),
@@ -243,11 +246,13 @@ impl Binder<'_> {
                 arguments.extend(overlay_for.as_deref());
                 self.function_of("overlay", &arguments, e.start())
             }
-            E::Collate { expr, collation } => self.collate(expr, collation),
+            E::Collate { expr, collation } => collation::collate(self, expr, collation),
             E::Function(function) if let Some(call) = self.with_whole_rows(function) => {
                 self.expr(&call)
             }
-            E::Function(function) if let Some(value) = self.path_call(function)? => Ok(value),
+            E::Function(function) if let Some(value) = path::bind_call(self, function)? => {
+                Ok(value)
+            }
             E::Function(function) if is_row_call(function) => self.row_constructor(e),
             E::Function(function) => self.function(function),
             E::Case {
@@ -302,7 +307,7 @@ impl Binder<'_> {
     }
 
     fn placeholder(&mut self, name: &str) -> Result<Expr> {
-        if let Some(variable) = self.numbered_variable(name)? {
+        if let Some(variable) = variable::numbered(self, name)? {
             return Ok(variable);
         }
         let number = name
@@ -331,7 +336,11 @@ impl Binder<'_> {
                 let bound = self.expr(e)?;
                 match type_of(&bound) {
                     None => self.coerce(bound, DataType::Float8),
-                    Some(given) if is_number(given) || self.is_field(&bound) => Ok(bound),
+                    Some(given)
+                        if is_number(given) || document::is_field(&self.statement, &bound) =>
+                    {
+                        Ok(bound)
+                    }
                     given => Err(self.at(undefined("+", &[given]), e.start())),
                 }
             }
@@ -386,11 +395,11 @@ impl Binder<'_> {
             .iter()
             .map(|item| {
                 let item = self.expr(item)?;
-                self.beside_registered(item, &operand)
+                registry::beside_registered(self, item, &operand)
             })
             .collect::<Result<Vec<_>>>()?;
-        if self.is_field(&operand)
-            && let Some(list) = self.field_in(&operand, &items)?
+        if document::is_field(&self.statement, &operand)
+            && let Some(list) = document::field_in(self, &operand, &items)?
         {
             return Ok(list);
         }
@@ -489,7 +498,7 @@ impl Binder<'_> {
             Some(e) => self.expr(e)?,
             None => Expr::Unknown(Unknown::Null),
         });
-        let results = self.unified_fields(results)?;
+        let results = document::unified_fields(self, results)?;
         // PostgreSQL looks at ELSE first.
         let data_type = common_type_of("CASE", results.iter().rev().take(1).chain(&results))?;
         let mut results = results

@@ -10,43 +10,42 @@ use nodedb_types::name::PUBLIC;
 use nodedb_types::{DataType, Result};
 
 use super::Binder;
+use crate::context::BindContext;
 
-impl Binder<'_> {
-    /// Whether the built-in function `name` can be called as `schema.name`.
-    pub(super) fn is_in_schema(&self, schema: &str, name: &str) -> bool {
-        if name == nodedb_expr::function::set::EXPAND_ARRAY {
-            return schema == nodedb_expr::name::INFORMATION_SCHEMA;
-        }
-        let needed = Package::of_function(name);
-        if needed.is_none() && [PG_CATALOG, PUBLIC].contains(&schema) {
-            return true;
-        }
-        let has_it = |package: &Package| match needed {
-            Some(needed) => package == needed,
-            None if package.name == "pgcrypto" => name == "gen_random_uuid",
-            // The functions of vectors and shapes are not told apart from the others.
-            None => !package.types.is_empty(),
-        };
-        let mut installed = self.context.catalog.extensions().into_iter();
-        installed.any(|extension| extension.name.schema() == schema && has_it(extension.package))
+/// Whether the built-in function `name` can be called as `schema.name`.
+pub(super) fn is_in_schema(context: &BindContext<'_>, schema: &str, name: &str) -> bool {
+    if name == nodedb_expr::function::set::EXPAND_ARRAY {
+        return schema == nodedb_expr::name::INFORMATION_SCHEMA;
     }
+    let needed = Package::of_function(name);
+    if needed.is_none() && [PG_CATALOG, PUBLIC].contains(&schema) {
+        return true;
+    }
+    let has_it = |package: &Package| match needed {
+        Some(needed) => package == needed,
+        None if package.name == "pgcrypto" => name == "gen_random_uuid",
+        // The functions of vectors and shapes are not told apart from the others.
+        None => !package.types.is_empty(),
+    };
+    let mut installed = context.catalog.extensions().into_iter();
+    installed.any(|extension| extension.name.schema() == schema && has_it(extension.package))
+}
 
-    /// Fails with 42883 if the function belongs to an extension that is not installed. If the extension is installed,
-    /// records it as a dependency.
-    pub(super) fn require_extension(
-        &mut self,
-        name: &str,
-        types: &[Option<DataType>],
-    ) -> Result<()> {
-        let Some(package) = Package::of_function(name) else {
-            return Ok(());
-        };
-        let mut installed = self.context.catalog.extensions().into_iter();
-        if !installed.any(|extension| extension.package == package) {
-            let hint = format!("It needs the extension \"{}\".", package.name);
-            return Err(undefined(name, types).with_hint(hint));
-        }
-        self.note_called(package.id);
-        Ok(())
+/// Fails with 42883 if the function belongs to an extension that is not installed. If the extension is installed,
+/// records it as a dependency.
+pub(super) fn require(
+    binder: &mut Binder<'_>,
+    name: &str,
+    types: &[Option<DataType>],
+) -> Result<()> {
+    let Some(package) = Package::of_function(name) else {
+        return Ok(());
+    };
+    let mut installed = binder.context.catalog.extensions().into_iter();
+    if !installed.any(|extension| extension.package == package) {
+        let hint = format!("It needs the extension \"{}\".", package.name);
+        return Err(undefined(name, types).with_hint(hint));
     }
+    binder.note_called(package.id);
+    Ok(())
 }

@@ -10,8 +10,8 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 
-use super::Binder;
-use super::state::Clause;
+use super::state::{Clause, Levels};
+use super::{Binder, zone};
 
 /// The rows that a window's frame leaves out.
 pub(super) fn exclusion(window: &ast::WindowSpec) -> Exclude {
@@ -32,174 +32,167 @@ fn clause_of(units: FrameUnits) -> (&'static str, &'static str) {
     }
 }
 
-impl Binder<'_> {
-    pub(super) fn frame(
-        &mut self,
-        frame: &ast::WindowFrame,
-        exclude: Exclude,
-        order: &mut [SortKey],
-    ) -> Result<Frame> {
-        check_frame(frame, !order.is_empty())?;
-        let units = match frame.units {
-            ast::WindowFrameUnits::Rows => FrameUnits::Rows,
-            ast::WindowFrameUnits::Range => FrameUnits::Range,
-            ast::WindowFrameUnits::Groups => FrameUnits::Groups,
-        };
-        let has_offset = |b: &ast::WindowFrameBound| {
-            matches!(
-                b,
-                ast::WindowFrameBound::Preceding(Some(_))
-                    | ast::WindowFrameBound::Following(Some(_))
-            )
-        };
-        let along = match units {
-            FrameUnits::Range
-                if has_offset(&frame.start_bound)
-                    || frame.end_bound.as_ref().is_some_and(has_offset) =>
-            {
-                Some(self.range_types(order)?)
-            }
-            _ => None,
-        };
-        let start = self.frame_bound(&frame.start_bound, units, along)?;
-        let end = match &frame.end_bound {
-            Some(bound) => self.frame_bound(bound, units, along)?,
-            None => FrameBound::CurrentRow,
-        };
-        let is_moment = |key: &SortKey| key.expr.data_type() == DataType::TimestampTz;
-        let has_days = |bound: &FrameBound| bound.offset().is_some_and(may_count_days);
-        if self.zone().is_some()
-            && along.is_some()
-            && order.iter().any(is_moment)
-            && (has_days(&start) || has_days(&end))
+pub(super) fn bind(
+    binder: &mut Binder<'_>,
+    frame: &ast::WindowFrame,
+    exclude: Exclude,
+    order: &mut [SortKey],
+) -> Result<Frame> {
+    check_frame(frame, !order.is_empty())?;
+    let units = match frame.units {
+        ast::WindowFrameUnits::Rows => FrameUnits::Rows,
+        ast::WindowFrameUnits::Range => FrameUnits::Range,
+        ast::WindowFrameUnits::Groups => FrameUnits::Groups,
+    };
+    let has_offset = |b: &ast::WindowFrameBound| {
+        matches!(
+            b,
+            ast::WindowFrameBound::Preceding(Some(_)) | ast::WindowFrameBound::Following(Some(_))
+        )
+    };
+    let along = match units {
+        FrameUnits::Range
+            if has_offset(&frame.start_bound)
+                || frame.end_bound.as_ref().is_some_and(has_offset) =>
         {
-            return Err(Failure::unsupported(
-                "RANGE with a distance of days or months in a time zone other than UTC",
-            )
-            .with_hint("Order by the local time, such as ts AT TIME ZONE 'Europe/Berlin'."));
+            Some(range_types(binder, order)?)
         }
-        Ok(Frame {
-            units,
-            start,
-            end,
-            exclude,
-        })
+        _ => None,
+    };
+    let start = frame_bound(binder, &frame.start_bound, units, along)?;
+    let end = match &frame.end_bound {
+        Some(bound) => frame_bound(binder, bound, units, along)?,
+        None => FrameBound::CurrentRow,
+    };
+    let is_moment = |key: &SortKey| key.expr.data_type() == DataType::TimestampTz;
+    let has_days = |bound: &FrameBound| bound.offset().is_some_and(may_count_days);
+    if zone::of_session(binder.context).is_some()
+        && along.is_some()
+        && order.iter().any(is_moment)
+        && (has_days(&start) || has_days(&end))
+    {
+        return Err(Failure::unsupported(
+            "RANGE with a distance of days or months in a time zone other than UTC",
+        )
+        .with_hint("Order by the local time, such as ts AT TIME ZONE 'Europe/Berlin'."));
     }
+    Ok(Frame {
+        units,
+        start,
+        end,
+        exclude,
+    })
+}
 
-    /// The types of the ORDER BY column and of the offsets of a RANGE frame. Converts the column to a type
-    /// to which offsets can be added: dates to timestamps, `numeric(p, s)` to `numeric`.
-    fn range_types(&mut self, order: &mut [SortKey]) -> Result<(DataType, DataType)> {
-        let [key] = order else {
-            return Err(Failure::new(
-                SqlState::WindowingError,
-                "RANGE with offset PRECEDING/FOLLOWING requires exactly one ORDER BY column",
-            ));
-        };
-        let from = key.expr.data_type();
-        let (to, offset) = match from {
-            DataType::Int2 | DataType::Int4 | DataType::Int8 => (from, DataType::Int8),
-            DataType::Numeric(_) => (DataType::Numeric(None), DataType::Numeric(None)),
-            DataType::Float4 | DataType::Float8 => (from, DataType::Float8),
-            DataType::Date | DataType::Timestamp => (DataType::Timestamp, DataType::Interval),
-            DataType::TimestampTz | DataType::Interval => (from, DataType::Interval),
-            other => {
-                return Err(Failure::unsupported(format!(
-                    "RANGE with offset PRECEDING/FOLLOWING for column type {}",
-                    other.plain_name()
-                )));
-            }
-        };
-        let taken = std::mem::replace(&mut key.expr, Expr::bool(true));
-        key.expr = self.convert(taken, to, true)?;
-        Ok((from, offset))
+/// The types of the ORDER BY column and of the offsets of a RANGE frame. Converts the column to a type
+/// to which offsets can be added: dates to timestamps, `numeric(p, s)` to `numeric`.
+fn range_types(binder: &mut Binder<'_>, order: &mut [SortKey]) -> Result<(DataType, DataType)> {
+    let [key] = order else {
+        return Err(Failure::new(
+            SqlState::WindowingError,
+            "RANGE with offset PRECEDING/FOLLOWING requires exactly one ORDER BY column",
+        ));
+    };
+    let from = key.expr.data_type();
+    let (to, offset) = match from {
+        DataType::Int2 | DataType::Int4 | DataType::Int8 => (from, DataType::Int8),
+        DataType::Numeric(_) => (DataType::Numeric(None), DataType::Numeric(None)),
+        DataType::Float4 | DataType::Float8 => (from, DataType::Float8),
+        DataType::Date | DataType::Timestamp => (DataType::Timestamp, DataType::Interval),
+        DataType::TimestampTz | DataType::Interval => (from, DataType::Interval),
+        other => {
+            return Err(Failure::unsupported(format!(
+                "RANGE with offset PRECEDING/FOLLOWING for column type {}",
+                other.plain_name()
+            )));
+        }
+    };
+    let taken = std::mem::replace(&mut key.expr, Expr::bool(true));
+    key.expr = binder.convert(taken, to, true)?;
+    Ok((from, offset))
+}
+
+fn frame_bound(
+    binder: &mut Binder<'_>,
+    bound: &ast::WindowFrameBound,
+    units: FrameUnits,
+    along: Option<(DataType, DataType)>,
+) -> Result<FrameBound> {
+    let mut distance = |e: &Option<Box<ast::Expr>>| match e {
+        Some(e) => frame_offset(binder, e, units, along).map(Some),
+        None => Ok(None),
+    };
+    Ok(match bound {
+        ast::WindowFrameBound::CurrentRow => FrameBound::CurrentRow,
+        ast::WindowFrameBound::Preceding(e) => FrameBound::Preceding(distance(e)?),
+        ast::WindowFrameBound::Following(e) => FrameBound::Following(distance(e)?),
+    })
+}
+
+/// Binds an offset. It can refer to columns of outer queries, but not to those of this query.
+fn frame_offset(
+    binder: &mut Binder<'_>,
+    e: &ast::Expr,
+    units: FrameUnits,
+    along: Option<(DataType, DataType)>,
+) -> Result<Expr> {
+    let (clause, place) = clause_of(units);
+    let grouping = binder.levels.current.grouping.take();
+    let around = std::mem::replace(&mut binder.levels.current.clause, Clause::Named(place));
+    let bound = binder.expr(e);
+    binder.levels.current.clause = around;
+    binder.levels.current.grouping = grouping;
+    let bound = bound?;
+    if names_own_column(&binder.levels, &bound) {
+        let failure = Failure::new(
+            SqlState::InvalidColumnReference,
+            format!("argument of {clause} must not contain variables"),
+        );
+        return Err(binder.at(failure, e.span()));
     }
-
-    fn frame_bound(
-        &mut self,
-        bound: &ast::WindowFrameBound,
-        units: FrameUnits,
-        along: Option<(DataType, DataType)>,
-    ) -> Result<FrameBound> {
-        let mut distance = |e: &Option<Box<ast::Expr>>| match e {
-            Some(e) => self.frame_offset(e, units, along).map(Some),
-            None => Ok(None),
-        };
-        Ok(match bound {
-            ast::WindowFrameBound::CurrentRow => FrameBound::CurrentRow,
-            ast::WindowFrameBound::Preceding(e) => FrameBound::Preceding(distance(e)?),
-            ast::WindowFrameBound::Following(e) => FrameBound::Following(distance(e)?),
-        })
+    if bound.is_unknown() {
+        let to = along.map_or(DataType::Int8, |(_, offset)| offset);
+        return binder.coerce(bound, to);
     }
-
-    /// Binds an offset. It can refer to columns of outer queries, but not to those of this query.
-    fn frame_offset(
-        &mut self,
-        e: &ast::Expr,
-        units: FrameUnits,
-        along: Option<(DataType, DataType)>,
-    ) -> Result<Expr> {
-        let (clause, place) = clause_of(units);
-        let grouping = self.levels.current.grouping.take();
-        let around = std::mem::replace(&mut self.levels.current.clause, Clause::Named(place));
-        let bound = self.expr(e);
-        self.levels.current.clause = around;
-        self.levels.current.grouping = grouping;
-        let bound = bound?;
-        if self.names_own_column(&bound) {
+    let from = bound.data_type();
+    match along {
+        None if casts_on_assignment(from, DataType::Int8) => binder.coerce(bound, DataType::Int8),
+        None => {
             let failure = Failure::new(
-                SqlState::InvalidColumnReference,
-                format!("argument of {clause} must not contain variables"),
-            );
-            return Err(self.at(failure, e.span()));
-        }
-        if bound.is_unknown() {
-            let to = along.map_or(DataType::Int8, |(_, offset)| offset);
-            return self.coerce(bound, to);
-        }
-        let from = bound.data_type();
-        match along {
-            None if casts_on_assignment(from, DataType::Int8) => self.coerce(bound, DataType::Int8),
-            None => {
-                let failure = Failure::new(
-                    SqlState::DatatypeMismatch,
-                    format!(
-                        "argument of {clause} must be type bigint, not type {}",
-                        from.plain_name()
-                    ),
-                );
-                Err(self.at(failure, e.span()))
-            }
-            Some((_, offset)) if casts_implicitly(plain(from), offset) || plain(from) == offset => {
-                self.coerce(bound, offset)
-            }
-            Some((column, _)) => {
-                let failure = Failure::unsupported(format!(
-                    "RANGE with offset PRECEDING/FOLLOWING for column type {} and offset type {}",
-                    column.plain_name(),
+                SqlState::DatatypeMismatch,
+                format!(
+                    "argument of {clause} must be type bigint, not type {}",
                     from.plain_name()
-                ));
-                let failure = failure.with_hint("Cast the offset value to an appropriate type.");
-                Err(self.at(failure, e.span()))
-            }
+                ),
+            );
+            Err(binder.at(failure, e.span()))
+        }
+        Some((_, offset)) if casts_implicitly(plain(from), offset) || plain(from) == offset => {
+            binder.coerce(bound, offset)
+        }
+        Some((column, _)) => {
+            let failure = Failure::unsupported(format!(
+                "RANGE with offset PRECEDING/FOLLOWING for column type {} and offset type {}",
+                column.plain_name(),
+                from.plain_name()
+            ));
+            let failure = failure.with_hint("Cast the offset value to an appropriate type.");
+            Err(binder.at(failure, e.span()))
         }
     }
+}
 
-    fn names_own_column(&self, e: &Expr) -> bool {
-        let relations = self
-            .levels
-            .scopes
-            .last()
-            .map_or(&[][..], |s| &s.relations[..]);
-        let is_own = |id: &ColumnId| {
-            let mut columns = relations.iter().flat_map(|r| &r.columns);
-            columns.any(|c| c.id == *id)
-        };
-        e.any(|part| match part {
-            Expr::Column { outer, .. } => !outer,
-            Expr::Subquery(s) => s.rel.outer_columns().iter().any(|(id, _)| is_own(id)),
-            _ => false,
-        })
-    }
+fn names_own_column(levels: &Levels, e: &Expr) -> bool {
+    let relations = levels.scopes.last().map_or(&[][..], |s| &s.relations[..]);
+    let is_own = |id: &ColumnId| {
+        let mut columns = relations.iter().flat_map(|r| &r.columns);
+        columns.any(|c| c.id == *id)
+    };
+    e.any(|part| match part {
+        Expr::Column { outer, .. } => !outer,
+        Expr::Subquery(s) => s.rel.outer_columns().iter().any(|(id, _)| is_own(id)),
+        _ => false,
+    })
 }
 
 /// Whether an offset may count days or months, whose length depends on the time zone.

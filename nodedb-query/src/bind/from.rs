@@ -13,9 +13,9 @@ use nodedb_sql::temporal::Temporal;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
-use super::Binder;
 use super::name::{MergedColumn, NamedColumn, NamedRelation, Scope, fold_case};
 use super::state::Nesting;
+use super::{Binder, asof, collation, document, history, lock, resolution, resolve};
 
 /// A common table expression (CTE). It is bound again at each reference.
 #[derive(Clone)]
@@ -145,7 +145,12 @@ impl Binder<'_> {
             ast::JoinConstraint::On(_) | ast::JoinConstraint::None => None,
         };
         if let Some(names) = using {
-            self.note_join(join, [&left_scope, &right_scope], &names);
+            resolve::note_join(
+                &mut self.definition,
+                join,
+                [&left_scope, &right_scope],
+                &names,
+            );
             let sides = ((left, left_scope), (right, right_scope));
             let (rel, mut scope) = self.join_using(kind, sides.0, sides.1, &names)?;
             if let Some(alias) = alias {
@@ -168,7 +173,7 @@ impl Binder<'_> {
             refuse_dependent(&left_scope, &right)?;
             let (again, _) = self.factor(&join.relation)?;
             super::asof::without_scans(&mut both);
-            let rel = self.asof_join(kind, left, (right, again), on)?;
+            let rel = asof::join(&mut self.statement, kind, left, (right, again), on)?;
             return Ok((rel, both));
         }
         let rel = Rel::Join {
@@ -188,7 +193,7 @@ impl Binder<'_> {
         names: &[String],
     ) -> Result<(Rel, Scope)> {
         if !names.is_empty() {
-            self.record_join(names.len());
+            resolution::record_join(&mut self.definition, names.len());
         }
         let mut terms = Vec::new();
         let mut merged = Vec::new();
@@ -249,7 +254,8 @@ impl Binder<'_> {
             JoinKind::Right => (right, left),
             _ => (left, right),
         };
-        if self.is_field(&own) || self.is_field(&other) {
+        if document::is_field(&self.statement, &own) || document::is_field(&self.statement, &other)
+        {
             return Ok(own);
         }
         let types = [Some(own.data_type()), Some(other.data_type())];
@@ -273,7 +279,7 @@ impl Binder<'_> {
                 sample: None,
                 ..
             } if let Some(temporal) = Temporal::of(factor) => {
-                self.table_at(name, alias.as_ref(), &temporal)?
+                history::table_at(self, name, alias.as_ref(), &temporal)?
             }
             F::Table {
                 name,
@@ -342,7 +348,7 @@ impl Binder<'_> {
                 return Err(Failure::unsupported(format!("\"{other}\" in FROM")));
             }
         };
-        self.note_lock_name(&mut rel, Some(&relation.name));
+        lock::note_name(&mut self.statement, &mut rel, Some(&relation.name));
         let scope = Scope {
             relations: vec![relation],
             merged: Vec::new(),
@@ -443,7 +449,7 @@ impl Binder<'_> {
         if self.statement.effects.parts.len() > parts {
             query = self.computed_once(at, query)?;
         }
-        self.note_lock_name(&mut query.rel, None);
+        lock::note_name(&mut self.statement, &mut query.rel, None);
         if was_named && query.rel.is_volatile() {
             return Err(Failure::unsupported(format!(
                 "more than one reference to the volatile WITH query \"{}\"",
@@ -551,7 +557,7 @@ impl Binder<'_> {
             .zip(start.columns.iter().zip(&step.columns))
             .map(
                 |(((id, data_type), (name, _)), ((of_first, first), (of_later, later)))| {
-                    self.unite_collations(*id, [*of_first, *of_later]);
+                    collation::unite(&mut self.statement, *id, [*of_first, *of_later]);
                     let shown_as = first
                         .shown_as
                         .filter(|shown| later.shown_as == Some(*shown));

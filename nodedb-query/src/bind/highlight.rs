@@ -11,6 +11,7 @@ use sqlparser::ast;
 
 use super::Binder;
 use super::start::Start;
+use super::state::Levels;
 
 const TEXT: DataType = DataType::Text(None);
 
@@ -18,77 +19,74 @@ fn text(text: &str) -> Expr {
     Expr::Constant(Value::Text(text.to_owned()), TEXT)
 }
 
-impl Binder<'_> {
-    pub(super) fn highlight_call(
-        &mut self,
-        function: &'static Function,
-        written: &[&ast::Expr],
-    ) -> Result<Expr> {
-        let given = self.exprs(written)?;
-        if !matches!(given.len(), 2 | 4 | 5) {
-            let types: Vec<_> = given.iter().map(super::type_of).collect();
-            return Err(undefined(function.name, &types));
-        }
-        let Some(definition) = self.index_definition(&given[0]) else {
-            let message = format!(
-                "{} requires a text column of a table with a fulltext index",
-                function.name
-            );
-            let failure = Failure::new(SqlState::UndefinedObject, message)
-                .with_hint("Call it in the query whose FROM clause names the table.");
-            return Err(self.at(failure, written[0].start()));
-        };
-        let mut arguments = Vec::new();
-        for (argument, to) in given
-            .into_iter()
-            .zip([TEXT, TEXT, TEXT, TEXT, DataType::Int8])
-        {
-            arguments.push(self.coerce(argument, to)?);
-        }
-        let whole = Expr::Constant(Value::Null, DataType::Int8);
-        let defaults = [text("<b>"), text("</b>"), whole].into_iter();
-        arguments.extend(defaults.skip(arguments.len() - 2));
-        arguments.extend(definition);
-        Ok(Expr::Call {
-            function,
-            arguments,
-            returns: TEXT,
-        })
+pub(super) fn call(
+    binder: &mut Binder<'_>,
+    function: &'static Function,
+    written: &[&ast::Expr],
+) -> Result<Expr> {
+    let given = binder.exprs(written)?;
+    if !matches!(given.len(), 2 | 4 | 5) {
+        let types: Vec<_> = given.iter().map(super::type_of).collect();
+        return Err(undefined(function.name, &types));
     }
+    let Some(definition) = index_definition(&binder.levels, &given[0]) else {
+        let message = format!(
+            "{} requires a text column of a table with a fulltext index",
+            function.name
+        );
+        let failure = Failure::new(SqlState::UndefinedObject, message)
+            .with_hint("Call it in the query whose FROM clause names the table.");
+        return Err(binder.at(failure, written[0].start()));
+    };
+    let mut arguments = Vec::new();
+    for (argument, to) in given
+        .into_iter()
+        .zip([TEXT, TEXT, TEXT, TEXT, DataType::Int8])
+    {
+        arguments.push(binder.coerce(argument, to)?);
+    }
+    let whole = Expr::Constant(Value::Null, DataType::Int8);
+    let defaults = [text("<b>"), text("</b>"), whole].into_iter();
+    arguments.extend(defaults.skip(arguments.len() - 2));
+    arguments.extend(definition);
+    Ok(Expr::Call {
+        function,
+        arguments,
+        returns: TEXT,
+    })
+}
 
-    /// The arguments that describe the index for a text: one that has its column, or else the table's first.
-    fn index_definition(&self, of: &Expr) -> Option<Vec<Expr>> {
-        let mut first = None;
-        of.visit(&mut |e| {
-            if let Expr::Column { id, .. } = e {
-                first = first.or(Some(*id));
-            }
-        });
-        let id = first?;
-        let relations = self
-            .levels
-            .scopes
-            .iter()
-            .rev()
-            .flat_map(|scope| &scope.relations);
-        let mut scans = relations.filter_map(|relation| relation.scan.as_ref());
-        let (scan, position) = scans.find_map(|scan| Some((scan, scan.position(id)?)))?;
-        let indexes = scan
-            .indexes
-            .iter()
-            .filter(|index| index.method == "fulltext");
-        let index = indexes.min_by_key(|index| (!index.columns.contains(&position), index.id.0))?;
-        let number = |n: Option<usize>| {
-            let value = n.map_or(Value::Null, |n| Value::Int4(n as i32));
-            Expr::Constant(value, DataType::Int4)
-        };
-        let column = index.columns.iter().position(|at| *at == position);
-        let mut arguments = vec![number(column), number(Some(index.columns.len()))];
-        let names = index.columns.iter();
-        arguments.extend(names.map(|at| text(&scan.collection.columns[*at].name)));
-        for (name, value) in &index.options {
-            arguments.extend([text(name), text(value)]);
+/// The arguments that describe the index for a text: one that has its column, or else the table's first.
+fn index_definition(levels: &Levels, of: &Expr) -> Option<Vec<Expr>> {
+    let mut first = None;
+    of.visit(&mut |e| {
+        if let Expr::Column { id, .. } = e {
+            first = first.or(Some(*id));
         }
-        Some(arguments)
+    });
+    let id = first?;
+    let relations = levels
+        .scopes
+        .iter()
+        .rev()
+        .flat_map(|scope| &scope.relations);
+    let mut scans = relations.filter_map(|relation| relation.scan.as_ref());
+    let (scan, position) = scans.find_map(|scan| Some((scan, scan.position(id)?)))?;
+    let indexes = scan
+        .indexes
+        .iter()
+        .filter(|index| index.method == "fulltext");
+    let index = indexes.min_by_key(|index| (!index.columns.contains(&position), index.id.0))?;
+    let number = |n: Option<usize>| {
+        let value = n.map_or(Value::Null, |n| Value::Int4(n as i32));
+        Expr::Constant(value, DataType::Int4)
+    };
+    let column = index.columns.iter().position(|at| *at == position);
+    let mut arguments = vec![number(column), number(Some(index.columns.len()))];
+    let names = index.columns.iter();
+    arguments.extend(names.map(|at| text(&scan.collection.columns[*at].name)));
+    for (name, value) in &index.options {
+        arguments.extend([text(name), text(value)]);
     }
+    Some(arguments)
 }

@@ -25,9 +25,9 @@ use sqlparser::tokenizer::Span;
 
 use super::name::{NamedColumn, NamedRelation};
 use super::permit::Relation;
-use super::policy::under;
+use super::policy::{self, under};
 use super::state::Clause;
-use super::{Binder, from, type_of};
+use super::{Binder, from, resolve, type_of};
 
 pub(super) const DIFF: &str = "diff";
 
@@ -76,395 +76,402 @@ fn version_column(scan: &Scan, at: usize, outer: bool) -> Result<Expr> {
     })
 }
 
-impl Binder<'_> {
-    /// Binds a table reference that has a `FOR SYSTEM_TIME` clause.
-    pub(super) fn table_at(
-        &mut self,
-        name: &ast::ObjectName,
-        alias: Option<&ast::TableAlias>,
-        temporal: &Temporal,
-    ) -> Result<(Rel, NamedRelation)> {
-        let (schema, written, span) = schema_and_name(name)?;
-        let is_cte = schema.is_none() && self.levels.ctes.iter().any(|cte| cte.name == written);
-        let found = self
-            .context
-            .catalog
-            .collection(&self.relation_name(schema.as_deref(), &written));
-        let Some(table) = found.filter(|_| !is_cte) else {
-            // If there is no such relation at all, that is the error.
-            self.table(name, alias)?;
-            return Err(self.at(not_versioned(&written), span));
-        };
-        schema
-            .map(|schema| self.may_use(&schema))
-            .transpose()
-            .map_err(|f| self.at(f, span))?;
-        let versions = self.isolated(|binder| binder.bind_versions(temporal))?;
-        self.history_of(&table, (name, alias), &versions)
-            .map_err(|f| self.at(f, span))
-    }
+/// Binds a table reference that has a `FOR SYSTEM_TIME` clause.
+pub(super) fn table_at(
+    binder: &mut Binder<'_>,
+    name: &ast::ObjectName,
+    alias: Option<&ast::TableAlias>,
+    temporal: &Temporal,
+) -> Result<(Rel, NamedRelation)> {
+    let (schema, written, span) = schema_and_name(name)?;
+    let is_cte = schema.is_none() && binder.levels.ctes.iter().any(|cte| cte.name == written);
+    let found = binder
+        .context
+        .catalog
+        .collection(&binder.relation_name(schema.as_deref(), &written));
+    let Some(table) = found.filter(|_| !is_cte) else {
+        // If there is no such relation at all, that is the error.
+        binder.table(name, alias)?;
+        return Err(binder.at(not_versioned(&written), span));
+    };
+    schema
+        .map(|schema| binder.may_use(&schema))
+        .transpose()
+        .map_err(|f| binder.at(f, span))?;
+    let versions = binder.isolated(|binder| bind_versions(binder, temporal))?;
+    history_of(binder, &table, (name, alias), &versions).map_err(|f| binder.at(f, span))
+}
 
-    pub(super) fn bind_versions(&mut self, temporal: &Temporal) -> Result<Versions> {
-        let (from, op, to) = match temporal {
-            Temporal::All => return Ok(Versions::default()),
-            Temporal::AsOf(at) | Temporal::AsOfExcept(at, _) => (at, CompareOp::LtEq, at),
-            Temporal::Between(from, to) => (from, CompareOp::LtEq, to),
-            Temporal::FromTo(from, to) => (from, CompareOp::Lt, to),
-            Temporal::History(_) | Temporal::Portion(..) => {
-                return Err(Failure::internal("a clause of a write in FROM"));
-            }
-        };
-        let mut versions = Versions {
-            start: Some((op, self.moment(to)?)),
-            ended_by: Some(self.moment(from)?),
-            is_moment: matches!(temporal, Temporal::AsOf(_) | Temporal::AsOfExcept(..)),
-            ..Versions::default()
-        };
-        if let Temporal::AsOfExcept(_, other) = temporal {
-            versions.except = Some([self.moment(other)?, self.moment(other)?]);
-        } else if !versions.is_moment {
-            let (from, to) = (self.moment(from)?, self.moment(to)?);
-            if from.data_type() != to.data_type() {
-                return Err(Failure::new(
-                    SqlState::DatatypeMismatch,
-                    "FOR SYSTEM_TIME needs two times or two commits",
-                ));
-            }
-            versions.order = Some(self.compare(op, from, to)?);
+pub(super) fn bind_versions(binder: &mut Binder<'_>, temporal: &Temporal) -> Result<Versions> {
+    let (from, op, to) = match temporal {
+        Temporal::All => return Ok(Versions::default()),
+        Temporal::AsOf(at) | Temporal::AsOfExcept(at, _) => (at, CompareOp::LtEq, at),
+        Temporal::Between(from, to) => (from, CompareOp::LtEq, to),
+        Temporal::FromTo(from, to) => (from, CompareOp::Lt, to),
+        Temporal::History(_) | Temporal::Portion(..) => {
+            return Err(Failure::internal("a clause of a write in FROM"));
         }
-        Ok(versions)
-    }
-
-    /// Binds an expression that must have the same value for all rows. It cannot reference columns of its own query.
-    pub(super) fn fixed_value(
-        &mut self,
-        written: &ast::Expr,
-        clause: &'static str,
-    ) -> Result<Expr> {
-        self.levels.scopes.push(Default::default());
-        let around = std::mem::replace(&mut self.levels.current.clause, Clause::Named(clause));
-        let bound = self.without_sets(|binder| binder.expr(written));
-        self.levels.current.clause = around;
-        self.levels.scopes.pop();
-        match bound? {
-            e if e.is_volatile() => Err(Failure::unsupported(format!(
-                "a volatile function in {clause}"
-            ))),
-            e => Ok(e),
-        }
-    }
-
-    fn moment(&mut self, written: &ast::Expr) -> Result<Expr> {
-        let e = self.fixed_value(written, "FOR SYSTEM_TIME")?;
-        let to = match type_of(&e).map(|of| of.unrounded()) {
-            Some(DataType::Int2 | DataType::Int4 | DataType::Int8) => DataType::Int8,
-            None | Some(DataType::Date | DataType::Timestamp | DataType::TimestampTz) => {
-                DataType::TimestampTz
-            }
-            Some(other) => {
-                let message = format!(
-                    "a system time must be a timestamp or a bigint, not type {}",
-                    other.plain_name()
-                );
-                return Err(Failure::new(SqlState::DatatypeMismatch, message));
-            }
-        };
-        self.coerce(e, to)
-    }
-
-    /// Binds the `FOR SYSTEM_TIME` clause of a graph, which the graph's element tables inherit.
-    pub(super) fn inherited(&mut self, temporal: &Temporal) -> Result<Inherited> {
-        let versions = self.isolated(|binder| binder.bind_versions(temporal))?;
-        let is_plain = |at: &Expr| !at.has_subquery() && at.columns().is_empty();
-        if !versions.is_moment || !versions.ended_by.as_ref().is_some_and(is_plain) {
-            return Err(Failure::unsupported("this FOR SYSTEM_TIME for a graph")
-                .with_hint("Use AS OF with a constant, a parameter or a function of them."));
-        }
-        Ok(Inherited {
-            versions,
-            lending_views: self.statement.effects.lending_views,
-        })
-    }
-
-    /// Returns the row versions to read from a table that has no `FOR SYSTEM_TIME` clause of its own. `None` means the
-    /// current rows.
-    pub(super) fn implied_versions(&mut self, table: &Collection) -> Result<Option<Versions>> {
-        // What a policy reads decides who may see a row today.
-        if !self.source.guarding.is_empty() {
-            return Ok(None);
-        }
-        let session = self.context.session;
-        let of_session = session.system_time.as_ref();
-        let of_session = of_session.filter(|_| {
-            self.statement.effects.is_statement && table.properties.versioning.is_some()
-        });
-        let Inherited {
-            versions,
-            lending_views,
-        } = match (self.statement.effects.system_time.clone(), of_session) {
-            (Some(of_graph), _) => of_graph,
-            (None, None) => return Ok(None),
-            // The routine may be called by a policy or a view, or have its owner's rights.
-            (None, Some(_)) if self.statement.variables.in_scope.is_some() => {
-                let what = format!(
-                    "reading table \"{}\" in a function while system_time is set",
-                    table.name
-                );
-                return Err(Failure::unsupported(what).with_hint("Use FOR SYSTEM_TIME instead."));
-            }
-            (None, Some(moment)) => {
-                let at = moment
-                    .parse::<i64>()
-                    .map_or_else(|_| Sql::string(moment), Sql::integer);
-                Inherited {
-                    versions: self.bind_versions(&Temporal::AsOf(at.expr()?))?,
-                    lending_views: 0,
-                }
-            }
-        };
-        // Such a view may decide by this table who sees its rows, and former members must not see them.
-        match self.statement.effects.lending_views == lending_views {
-            true => Ok(Some(versions)),
-            false => Err(denied("table", &table.name).with_detail(
-                "The history of a table cannot be read with the privileges of a view's owner.",
-            )),
-        }
-    }
-
-    /// Builds a relation that reads the selected row versions from a table's history.
-    pub(super) fn history_of(
-        &mut self,
-        table: &Arc<Collection>,
-        (name, alias): (&ast::ObjectName, Option<&ast::TableAlias>),
-        versions: &Versions,
-    ) -> Result<(Rel, NamedRelation)> {
-        let (Some(history), Some(versioning)) = (table.history(), &table.properties.versioning)
-        else {
-            return Err(not_versioned(&table.name));
-        };
-        if self.statement.effects.locks_rows {
-            return Err(Failure::unsupported(
-                "a locking clause with FOR SYSTEM_TIME",
-            ));
-        }
-        let (mut rel, mut relation) = self.collection(Arc::new(history), alias)?;
-        self.note_relation((name, alias), &table.name, &mut relation)?;
-        let scan = relation
-            .scan
-            .clone()
-            .ok_or_else(|| Failure::internal("a history that is no scan"))?;
-        self.reads(Relation::Table(table.clone()), &scan.columns, false);
-        let in_time = self.time_conditions(&scan, versioning, versions.clone())?;
-        // A moment from an outer row is an ordinary condition, which the planner makes a join of.
-        let (correlated, mut allowed): (Vec<_>, Vec<_>) = in_time
-            .into_iter()
-            .partition(|e| e.any(|e| matches!(e, Expr::Column { outer: true, .. })));
-        if self.is_guarded(table) {
-            allowed.extend(
-                self.allowed(table, &scan.columns, PolicyCommand::Select)?
-                    .conjuncts(),
-            );
-        }
-        if !allowed.is_empty() {
-            rel = under(rel, Expr::all(allowed));
-        }
-        if !correlated.is_empty() {
-            // Scores would count the versions of all moments.
-            rel.scans_mut(&mut |own| own.is_fenced |= own.id == scan.id);
-            rel = Rel::Filter {
-                input: Box::new(rel),
-                predicate: Expr::all(correlated),
-            };
-        }
-        Ok((rel, relation))
-    }
-
-    fn time_conditions(
-        &mut self,
-        scan: &Scan,
-        versioning: &Versioning,
-        versions: Versions,
-    ) -> Result<Vec<Expr>> {
-        let mut all = Vec::from_iter(versions.order);
-        let mut compare = |at, op, moment| {
-            let moment = if versions.is_moment {
-                self.kept(moment, versioning)?
-            } else {
-                moment
-            };
-            self.compare_version(scan, at, op, moment)
-        };
-        if let Some((op, moment)) = versions.start {
-            all.push(compare(START, op, moment)?);
-        }
-        if let Some(moment) = versions.ended_by {
-            all.push(compare(END, CompareOp::Gt, moment)?);
-        }
-        if let Some([first, second]) = versions.except {
-            all.push(Expr::Or(vec![
-                compare(START, CompareOp::Gt, first)?,
-                compare(END, CompareOp::LtEq, second)?,
-            ]));
-        }
-        Ok(all)
-    }
-
-    /// Compares the [`START`] or the [`END`] of a version with a time or a commit.
-    fn compare_version(
-        &mut self,
-        scan: &Scan,
-        at: usize,
-        op: CompareOp,
-        moment: Expr,
-    ) -> Result<Expr> {
-        let at = if moment.data_type() == DataType::Int8 {
-            at + START_COMMIT
-        } else {
-            at
-        };
-        self.compare(op, version_column(scan, at, false)?, moment)
-    }
-
-    /// A moment that fails with 72000 if it is before the history that is kept.
-    fn kept(&mut self, mut moment: Expr, versioning: &Versioning) -> Result<Expr> {
-        let span = Span::empty();
-        if let Some((_, micros)) = versioning.retention {
-            let retention = Expr::Constant(
-                Value::Interval(Interval {
-                    months: 0,
-                    days: 0,
-                    micros,
-                }),
-                DataType::Interval,
-            );
-            // Not now(): the start of a long transaction is too early.
-            let now = self.call("statement_timestamp", Vec::new(), span)?;
-            let horizon = self.call("-", vec![now, retention], span)?;
-            moment = self.call(KEPT_MOMENT, vec![moment, horizon], span)?;
-        }
-        let since = Expr::Constant(
-            Value::TimestampTz(versioning.since_us),
-            DataType::TimestampTz,
-        );
-        self.call(KEPT_MOMENT, vec![moment, since], span)
-    }
-
-    /// Builds the condition that selects the row versions that `DELETE HISTORY` may erase.
-    pub(super) fn erasable(&mut self, scan: &Scan, before: Option<&ast::Expr>) -> Result<Expr> {
-        let open = Expr::Constant(Value::Int8(OPEN), DataType::Int8);
-        let mut all = vec![self.compare_version(scan, END, CompareOp::Lt, open)?];
-        if let Some(before) = before {
-            let before = self.seeing(0, |binder| binder.moment(before))?;
-            all.push(self.compare_version(scan, END, CompareOp::Lt, before)?);
-        }
-        Ok(Expr::all(all))
-    }
-
-    /// Resolves a system-time column such as `row_start`, if one of `relations` is system-versioned. `depth` is the depth
-    /// of their scope.
-    pub(super) fn system_time_column(
-        &mut self,
-        relations: &[NamedRelation],
-        name: &str,
-        depth: usize,
-    ) -> Result<Option<Expr>> {
-        let has_versions = |table: &Collection| {
-            table.properties.versioning.is_some() || table.history_columns().is_some()
-        };
-        let with_scan = relations
-            .iter()
-            .filter_map(|relation| Some((relation, relation.scan.as_deref()?)));
-        let mut owners = with_scan.filter(|(_, scan)| has_versions(&scan.collection));
-        let (Some(at), Some((relation, scan))) = (column_named(name), owners.next()) else {
-            return Ok(None);
-        };
-        if owners.next().is_some() {
+    };
+    let mut versions = Versions {
+        start: Some((op, moment(binder, to)?)),
+        ended_by: Some(moment(binder, from)?),
+        is_moment: matches!(temporal, Temporal::AsOf(_) | Temporal::AsOfExcept(..)),
+        ..Versions::default()
+    };
+    if let Temporal::AsOfExcept(_, other) = temporal {
+        versions.except = Some([moment(binder, other)?, moment(binder, other)?]);
+    } else if !versions.is_moment {
+        let (from, to) = (moment(binder, from)?, moment(binder, to)?);
+        if from.data_type() != to.data_type() {
             return Err(Failure::new(
-                SqlState::AmbiguousColumn,
-                format!("column reference \"{name}\" is ambiguous"),
+                SqlState::DatatypeMismatch,
+                "FOR SYSTEM_TIME needs two times or two commits",
             ));
         }
-        // It needs the privilege to read the whole table.
-        self.statement.permissions.names_all(&relation.columns);
-        match scan.collection.history() {
-            None => version_column(scan, at, depth > 0).map(Some),
-            Some(history) => self.of_current_version(scan, history, at).map(Some),
-        }
+        versions.order = Some(binder.compare(op, from, to)?);
     }
+    Ok(versions)
+}
 
-    /// One of [`COLUMNS`] for the rows of the table itself, as a subquery of its history.
-    fn of_current_version(&mut self, rows: &Scan, history: Collection, at: usize) -> Result<Expr> {
-        let (rel, relation) = self.collection(Arc::new(history), None)?;
-        let scan = relation
-            .scan
-            .ok_or_else(|| Failure::internal("a history that is no scan"))?;
-        let current = Expr::Constant(Value::Int8(0), DataType::Int8);
-        let mut same = vec![self.compare(
-            CompareOp::Eq,
-            version_column(&scan, VERSION, false)?,
-            current,
-        )?];
-        for key in &rows.collection.key {
-            let data_type = rows.collection.columns[*key].data_type.unrounded();
-            let of_row = Expr::Column {
-                id: rows.columns[*key],
-                data_type,
-                outer: true,
-            };
-            same.push(self.compare(
-                CompareOp::Eq,
-                Expr::column(scan.columns[*key], data_type),
-                of_row,
-            )?);
+/// Binds an expression that must have the same value for all rows. It cannot reference columns of its own query.
+pub(super) fn fixed_value(
+    binder: &mut Binder<'_>,
+    written: &ast::Expr,
+    clause: &'static str,
+) -> Result<Expr> {
+    binder.levels.scopes.push(Default::default());
+    let around = std::mem::replace(&mut binder.levels.current.clause, Clause::Named(clause));
+    let bound = binder.without_sets(|binder| binder.expr(written));
+    binder.levels.current.clause = around;
+    binder.levels.scopes.pop();
+    match bound? {
+        e if e.is_volatile() => Err(Failure::unsupported(format!(
+            "a volatile function in {clause}"
+        ))),
+        e => Ok(e),
+    }
+}
+
+fn moment(binder: &mut Binder<'_>, written: &ast::Expr) -> Result<Expr> {
+    let e = fixed_value(binder, written, "FOR SYSTEM_TIME")?;
+    let to = match type_of(&e).map(|of| of.unrounded()) {
+        Some(DataType::Int2 | DataType::Int4 | DataType::Int8) => DataType::Int8,
+        None | Some(DataType::Date | DataType::Timestamp | DataType::TimestampTz) => {
+            DataType::TimestampTz
         }
-        let (id, input) = (
-            self.column_id(),
-            Box::new(Rel::Filter {
-                input: Box::new(rel),
-                predicate: Expr::all(same),
-            }),
+        Some(other) => {
+            let message = format!(
+                "a system time must be a timestamp or a bigint, not type {}",
+                other.plain_name()
+            );
+            return Err(Failure::new(SqlState::DatatypeMismatch, message));
+        }
+    };
+    binder.coerce(e, to)
+}
+
+/// Binds the `FOR SYSTEM_TIME` clause of a graph, which the graph's element tables inherit.
+pub(super) fn inherited(binder: &mut Binder<'_>, temporal: &Temporal) -> Result<Inherited> {
+    let versions = binder.isolated(|binder| bind_versions(binder, temporal))?;
+    let is_plain = |at: &Expr| !at.has_subquery() && at.columns().is_empty();
+    if !versions.is_moment || !versions.ended_by.as_ref().is_some_and(is_plain) {
+        return Err(Failure::unsupported("this FOR SYSTEM_TIME for a graph")
+            .with_hint("Use AS OF with a constant, a parameter or a function of them."));
+    }
+    Ok(Inherited {
+        versions,
+        lending_views: binder.statement.effects.lending_views,
+    })
+}
+
+/// Returns the row versions to read from a table that has no `FOR SYSTEM_TIME` clause of its own. `None` means the
+/// current rows.
+pub(super) fn implied_versions(
+    binder: &mut Binder<'_>,
+    table: &Collection,
+) -> Result<Option<Versions>> {
+    // What a policy reads decides who may see a row today.
+    if !binder.source.guarding.is_empty() {
+        return Ok(None);
+    }
+    let session = binder.context.session;
+    let of_session = session.system_time.as_ref();
+    let of_session = of_session
+        .filter(|_| binder.statement.effects.is_statement && table.properties.versioning.is_some());
+    let Inherited {
+        versions,
+        lending_views,
+    } = match (binder.statement.effects.system_time.clone(), of_session) {
+        (Some(of_graph), _) => of_graph,
+        (None, None) => return Ok(None),
+        // The routine may be called by a policy or a view, or have its owner's rights.
+        (None, Some(_)) if binder.statement.variables.in_scope.is_some() => {
+            let what = format!(
+                "reading table \"{}\" in a function while system_time is set",
+                table.name
+            );
+            return Err(Failure::unsupported(what).with_hint("Use FOR SYSTEM_TIME instead."));
+        }
+        (None, Some(moment)) => {
+            let at = moment
+                .parse::<i64>()
+                .map_or_else(|_| Sql::string(moment), Sql::integer);
+            Inherited {
+                versions: bind_versions(binder, &Temporal::AsOf(at.expr()?))?,
+                lending_views: 0,
+            }
+        }
+    };
+    // Such a view may decide by this table who sees its rows, and former members must not see them.
+    match binder.statement.effects.lending_views == lending_views {
+        true => Ok(Some(versions)),
+        false => Err(denied("table", &table.name).with_detail(
+            "The history of a table cannot be read with the privileges of a view's owner.",
+        )),
+    }
+}
+
+/// Builds a relation that reads the selected row versions from a table's history.
+pub(super) fn history_of(
+    binder: &mut Binder<'_>,
+    table: &Arc<Collection>,
+    (name, alias): (&ast::ObjectName, Option<&ast::TableAlias>),
+    versions: &Versions,
+) -> Result<(Rel, NamedRelation)> {
+    let (Some(history), Some(versioning)) = (table.history(), &table.properties.versioning) else {
+        return Err(not_versioned(&table.name));
+    };
+    if binder.statement.effects.locks_rows {
+        return Err(Failure::unsupported(
+            "a locking clause with FOR SYSTEM_TIME",
+        ));
+    }
+    let (mut rel, mut relation) = binder.collection(Arc::new(history), alias)?;
+    resolve::note_relation(binder, (name, alias), &table.name, &mut relation)?;
+    let scan = relation
+        .scan
+        .clone()
+        .ok_or_else(|| Failure::internal("a history that is no scan"))?;
+    binder.reads(Relation::Table(table.clone()), &scan.columns, false);
+    let in_time = time_conditions(binder, &scan, versioning, versions.clone())?;
+    // A moment from an outer row is an ordinary condition, which the planner makes a join of.
+    let (correlated, mut allowed): (Vec<_>, Vec<_>) = in_time
+        .into_iter()
+        .partition(|e| e.any(|e| matches!(e, Expr::Column { outer: true, .. })));
+    if policy::is_guarded(binder, table) {
+        allowed.extend(
+            policy::using_condition(binder, table, &scan.columns, PolicyCommand::Select)?
+                .conjuncts(),
         );
-        Ok(Expr::Subquery(Box::new(Subquery {
-            kind: SubqueryKind::Scalar,
-            rel: Rel::Project {
-                input,
-                expressions: vec![(id, version_column(&scan, at, false)?)],
-            },
-            columns: vec![(id, COLUMNS[at].1)],
-            operand: None,
-        })))
     }
-
-    /// `diff(table, from, to)`: the rows that differ between two moments.
-    pub(super) fn diff(
-        &mut self,
-        arguments: &[ast::FunctionArg],
-        alias: Option<&ast::TableAlias>,
-    ) -> Result<(Rel, NamedRelation)> {
-        if self.definition.is_resolving() {
-            // The table's name in it would not follow a rename.
-            return Err(Failure::unsupported("diff() in a definition"));
-        }
-        let (name, from, to) = diff_arguments(arguments)?;
-        let (schema, written, _) = schema_and_name(&name)?;
-        let found = self
-            .context
-            .catalog
-            .collection(&self.relation_name(schema.as_deref(), &written));
-        let table = found.ok_or_else(|| self.no_table(&name, &written))?;
-        let query = self.inner(&diff_query(&table, from, to)?)?;
-        let column = |(id, own): &(_, nodedb_expr::catalog::ResultColumn)| NamedColumn {
-            name: own.name.clone(),
-            id: *id,
-            data_type: own.data_type,
+    if !allowed.is_empty() {
+        rel = under(rel, Expr::all(allowed));
+    }
+    if !correlated.is_empty() {
+        // Scores would count the versions of all moments.
+        rel.scans_mut(&mut |own| own.is_fenced |= own.id == scan.id);
+        rel = Rel::Filter {
+            input: Box::new(rel),
+            predicate: Expr::all(correlated),
         };
-        let relation = from::named(
-            DIFF.to_owned(),
-            query.columns.iter().map(column).collect(),
-            alias,
-        )?;
-        Ok((query.rel, relation))
     }
+    Ok((rel, relation))
+}
+
+fn time_conditions(
+    binder: &mut Binder<'_>,
+    scan: &Scan,
+    versioning: &Versioning,
+    versions: Versions,
+) -> Result<Vec<Expr>> {
+    let mut all = Vec::from_iter(versions.order);
+    let mut compare = |at, op, moment| {
+        let moment = if versions.is_moment {
+            kept(binder, moment, versioning)?
+        } else {
+            moment
+        };
+        compare_version(binder, scan, at, op, moment)
+    };
+    if let Some((op, moment)) = versions.start {
+        all.push(compare(START, op, moment)?);
+    }
+    if let Some(moment) = versions.ended_by {
+        all.push(compare(END, CompareOp::Gt, moment)?);
+    }
+    if let Some([first, second]) = versions.except {
+        all.push(Expr::Or(vec![
+            compare(START, CompareOp::Gt, first)?,
+            compare(END, CompareOp::LtEq, second)?,
+        ]));
+    }
+    Ok(all)
+}
+
+/// Compares the [`START`] or the [`END`] of a version with a time or a commit.
+fn compare_version(
+    binder: &mut Binder<'_>,
+    scan: &Scan,
+    at: usize,
+    op: CompareOp,
+    moment: Expr,
+) -> Result<Expr> {
+    let at = if moment.data_type() == DataType::Int8 {
+        at + START_COMMIT
+    } else {
+        at
+    };
+    binder.compare(op, version_column(scan, at, false)?, moment)
+}
+
+/// A moment that fails with 72000 if it is before the history that is kept.
+fn kept(binder: &mut Binder<'_>, mut moment: Expr, versioning: &Versioning) -> Result<Expr> {
+    let span = Span::empty();
+    if let Some((_, micros)) = versioning.retention {
+        let retention = Expr::Constant(
+            Value::Interval(Interval {
+                months: 0,
+                days: 0,
+                micros,
+            }),
+            DataType::Interval,
+        );
+        // Not now(): the start of a long transaction is too early.
+        let now = binder.call("statement_timestamp", Vec::new(), span)?;
+        let horizon = binder.call("-", vec![now, retention], span)?;
+        moment = binder.call(KEPT_MOMENT, vec![moment, horizon], span)?;
+    }
+    let since = Expr::Constant(
+        Value::TimestampTz(versioning.since_us),
+        DataType::TimestampTz,
+    );
+    binder.call(KEPT_MOMENT, vec![moment, since], span)
+}
+
+/// Builds the condition that selects the row versions that `DELETE HISTORY` may erase.
+pub(super) fn erasable(
+    binder: &mut Binder<'_>,
+    scan: &Scan,
+    before: Option<&ast::Expr>,
+) -> Result<Expr> {
+    let open = Expr::Constant(Value::Int8(OPEN), DataType::Int8);
+    let mut all = vec![compare_version(binder, scan, END, CompareOp::Lt, open)?];
+    if let Some(before) = before {
+        let before = binder.seeing(0, |binder| moment(binder, before))?;
+        all.push(compare_version(binder, scan, END, CompareOp::Lt, before)?);
+    }
+    Ok(Expr::all(all))
+}
+
+/// Resolves a system-time column such as `row_start`, if one of `relations` is system-versioned. `depth` is the depth
+/// of their scope.
+pub(super) fn system_time_column(
+    binder: &mut Binder<'_>,
+    relations: &[NamedRelation],
+    name: &str,
+    depth: usize,
+) -> Result<Option<Expr>> {
+    let has_versions = |table: &Collection| {
+        table.properties.versioning.is_some() || table.history_columns().is_some()
+    };
+    let with_scan = relations
+        .iter()
+        .filter_map(|relation| Some((relation, relation.scan.as_deref()?)));
+    let mut owners = with_scan.filter(|(_, scan)| has_versions(&scan.collection));
+    let (Some(at), Some((relation, scan))) = (column_named(name), owners.next()) else {
+        return Ok(None);
+    };
+    if owners.next().is_some() {
+        return Err(Failure::new(
+            SqlState::AmbiguousColumn,
+            format!("column reference \"{name}\" is ambiguous"),
+        ));
+    }
+    // It needs the privilege to read the whole table.
+    binder.statement.permissions.names_all(&relation.columns);
+    match scan.collection.history() {
+        None => version_column(scan, at, depth > 0).map(Some),
+        Some(history) => of_current_version(binder, scan, history, at).map(Some),
+    }
+}
+
+/// One of [`COLUMNS`] for the rows of the table itself, as a subquery of its history.
+fn of_current_version(
+    binder: &mut Binder<'_>,
+    rows: &Scan,
+    history: Collection,
+    at: usize,
+) -> Result<Expr> {
+    let (rel, relation) = binder.collection(Arc::new(history), None)?;
+    let scan = relation
+        .scan
+        .ok_or_else(|| Failure::internal("a history that is no scan"))?;
+    let current = Expr::Constant(Value::Int8(0), DataType::Int8);
+    let mut same = vec![binder.compare(
+        CompareOp::Eq,
+        version_column(&scan, VERSION, false)?,
+        current,
+    )?];
+    for key in &rows.collection.key {
+        let data_type = rows.collection.columns[*key].data_type.unrounded();
+        let of_row = Expr::Column {
+            id: rows.columns[*key],
+            data_type,
+            outer: true,
+        };
+        same.push(binder.compare(
+            CompareOp::Eq,
+            Expr::column(scan.columns[*key], data_type),
+            of_row,
+        )?);
+    }
+    let (id, input) = (
+        binder.column_id(),
+        Box::new(Rel::Filter {
+            input: Box::new(rel),
+            predicate: Expr::all(same),
+        }),
+    );
+    Ok(Expr::Subquery(Box::new(Subquery {
+        kind: SubqueryKind::Scalar,
+        rel: Rel::Project {
+            input,
+            expressions: vec![(id, version_column(&scan, at, false)?)],
+        },
+        columns: vec![(id, COLUMNS[at].1)],
+        operand: None,
+    })))
+}
+
+/// `diff(table, from, to)`: the rows that differ between two moments.
+pub(super) fn diff(
+    binder: &mut Binder<'_>,
+    arguments: &[ast::FunctionArg],
+    alias: Option<&ast::TableAlias>,
+) -> Result<(Rel, NamedRelation)> {
+    if binder.definition.is_resolving() {
+        // The table's name in it would not follow a rename.
+        return Err(Failure::unsupported("diff() in a definition"));
+    }
+    let (name, from, to) = diff_arguments(arguments)?;
+    let (schema, written, _) = schema_and_name(&name)?;
+    let found = binder
+        .context
+        .catalog
+        .collection(&binder.relation_name(schema.as_deref(), &written));
+    let table = found.ok_or_else(|| binder.no_table(&name, &written))?;
+    let query = binder.inner(&diff_query(&table, from, to)?)?;
+    let column = |(id, own): &(_, nodedb_expr::catalog::ResultColumn)| NamedColumn {
+        name: own.name.clone(),
+        id: *id,
+        data_type: own.data_type,
+    };
+    let relation = from::named(
+        DIFF.to_owned(),
+        query.columns.iter().map(column).collect(),
+        alias,
+    )?;
+    Ok((query.rel, relation))
 }
 
 /// The table, as a name or as a text, and the two moments.

@@ -25,7 +25,7 @@ use nodedb_types::{
     Collection, CollectionId, DataType, Failure, Result, SchemaVersion, budget, key,
 };
 
-use super::Binder;
+use super::{Binder, view};
 use crate::context::BindContext;
 use affected::Derivation;
 
@@ -77,7 +77,7 @@ impl Incremental {
     /// Binds the query of an incremental view. Fails with 0A000 if the query cannot be maintained incrementally.
     pub fn of(view: &Arc<View>, context: &BindContext<'_>) -> Result<Incremental> {
         let mut binder = Binder::new(context, &[]);
-        let query = binder.query_of_view(view)?;
+        let query = view::query_of_view(&mut binder, view)?;
         binder.statement.permissions.check()?;
         if !binder.statement.extras.is_empty() {
             return Err(refused("a full-text search"));

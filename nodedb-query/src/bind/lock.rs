@@ -20,7 +20,8 @@ use nodedb_types::{Failure, Result, SqlState};
 use sqlparser::ast;
 
 use super::name::fold_case;
-use super::{Binder, Template};
+use super::state::Statement;
+use super::{Binder, Template, policy, registry};
 
 /// A bound query with a locking clause.
 pub(super) struct LockTemplate {
@@ -33,183 +34,184 @@ pub(super) struct LockTemplate {
     waiting: LockWaiting,
 }
 
-impl Binder<'_> {
-    /// Binds a top-level query that has a locking clause such as `FOR UPDATE`.
-    pub(super) fn locking(&mut self, query: &ast::Query) -> Result<(Template, Vec<ResultColumn>)> {
-        let (bound, clause) = self.without_clause(query)?;
-        self.lock_template(bound, clause, true)
-    }
+/// Binds a top-level query that has a locking clause such as `FOR UPDATE`.
+pub(super) fn locking(
+    binder: &mut Binder<'_>,
+    query: &ast::Query,
+) -> Result<(Template, Vec<ResultColumn>)> {
+    let (bound, clause) = without_clause(binder, query)?;
+    lock_template(binder, bound, clause, true)
+}
 
-    /// Binds a subquery or `WITH` query that has a locking clause. The result reads the rows that were locked.
-    pub(super) fn locking_subquery(&mut self, query: &ast::Query) -> Result<Query> {
-        if !self.statement.effects.is_statement {
-            return Err(Failure::unsupported("locking rows in a definition"));
-        }
-        let (bound, clause) = self.without_clause(query)?;
-        self.computed_first("locked rows", bound, |binder, bound| {
-            Ok(binder.lock_template(bound, clause, false)?.0)
-        })
+/// Binds a subquery or `WITH` query that has a locking clause. The result reads the rows that were locked.
+pub(super) fn locking_subquery(binder: &mut Binder<'_>, query: &ast::Query) -> Result<Query> {
+    if !binder.statement.effects.is_statement {
+        return Err(Failure::unsupported("locking rows in a definition"));
     }
+    let (bound, clause) = without_clause(binder, query)?;
+    binder.computed_first("locked rows", bound, |binder, bound| {
+        Ok(lock_template(binder, bound, clause, false)?.0)
+    })
+}
 
-    /// Records which rows of a scanned table the role may lock, in case a locking clause applies to the scan. This is
-    /// decided early, while the binder still knows the owner of any enclosing view.
-    pub(super) fn note_lockable_table(&mut self, scan: &Scan) -> Result<()> {
-        let table = &scan.collection;
-        let mut lockable = self.may_lock(table).map(|()| None);
-        if table.require_table().is_err() {
-            let message = format!(
-                "cannot lock rows in {} \"{}\"",
-                table.kind_name(),
-                table.name
-            );
-            lockable = Err(Failure::new(SqlState::WrongObjectType, message));
-        } else if lockable.is_ok() && self.is_guarded(table) {
-            let allowed = self.allowed(table, &scan.columns, PolicyCommand::Update)?;
-            lockable = Ok(Some(allowed));
-        }
-        self.statement.effects.lockable.insert(scan.id, lockable);
-        Ok(())
+/// Records which rows of a scanned table the role may lock, in case a locking clause applies to the scan. This is
+/// decided early, while the binder still knows the owner of any enclosing view.
+pub(super) fn note_lockable_table(binder: &mut Binder<'_>, scan: &Scan) -> Result<()> {
+    let table = &scan.collection;
+    let mut lockable = binder.may_lock(table).map(|()| None);
+    if table.require_table().is_err() {
+        let message = format!(
+            "cannot lock rows in {} \"{}\"",
+            table.kind_name(),
+            table.name
+        );
+        lockable = Err(Failure::new(SqlState::WrongObjectType, message));
+    } else if lockable.is_ok() && policy::is_guarded(binder, table) {
+        let allowed = policy::using_condition(binder, table, &scan.columns, PolicyCommand::Update)?;
+        lockable = Ok(Some(allowed));
     }
+    binder.statement.effects.lockable.insert(scan.id, lockable);
+    Ok(())
+}
 
-    /// Marks the scans below a view as not lockable unless the role has `UPDATE` on the view or on one of its columns.
-    pub(super) fn note_lockable_view(&mut self, view: &View, rel: &mut Rel) {
-        let (access, who) = (&view.access, self.who());
-        let columns = (0..view.columns.len()).map(|at| access.allows_part(Part::Column(at), &who));
-        let mut all = columns.chain([access.allows(ObjectKind::Table, &who)]);
-        if !all.any(|privileges| privileges.has(Privilege::Update)) {
-            rel.scans_mut(&mut |scan| {
-                let refusal = Err(denied("view", &view.name));
-                self.statement.effects.lockable.insert(scan.id, refusal);
-            });
-        }
+/// Marks the scans below a view as not lockable unless the role has `UPDATE` on the view or on one of its columns.
+pub(super) fn note_lockable_view(binder: &mut Binder<'_>, view: &View, rel: &mut Rel) {
+    let (access, who) = (&view.access, binder.who());
+    let columns = (0..view.columns.len()).map(|at| access.allows_part(Part::Column(at), &who));
+    let mut all = columns.chain([access.allows(ObjectKind::Table, &who)]);
+    if !all.any(|privileges| privileges.has(Privilege::Update)) {
+        rel.scans_mut(&mut |scan| {
+            let refusal = Err(denied("view", &view.name));
+            binder.statement.effects.lockable.insert(scan.id, refusal);
+        });
     }
+}
 
-    /// Records the name of the `FROM` item that the scans of `rel` belong to, for the `OF` list of a locking clause. `None`
-    /// means a `WITH` query.
-    pub(super) fn note_lock_name(&mut self, rel: &mut Rel, name: Option<&str>) {
-        if self.statement.effects.locks_rows {
-            let names = &mut self.statement.effects.lock_names;
-            rel.scans_mut(&mut |scan| {
-                if names.get(&scan.id) != Some(&None) {
-                    names.insert(scan.id, name.map(str::to_owned));
-                }
-            });
-        }
-    }
-
-    fn without_clause<'q>(
-        &mut self,
-        query: &'q ast::Query,
-    ) -> Result<(Query, &'q ast::LockClause)> {
-        let [clause] = &query.locks[..] else {
-            return Err(Failure::unsupported("several locking clauses"));
-        };
-        let mut plain = query.clone();
-        plain.locks.clear();
-        let around = std::mem::replace(&mut self.statement.effects.locks_rows, true);
-        let bound = self.query(&plain);
-        self.statement.effects.locks_rows = around;
-        Ok((bound?, clause))
-    }
-
-    /// `is_result`: the client gets its rows.
-    fn lock_template(
-        &mut self,
-        mut query: Query,
-        clause: &ast::LockClause,
-        is_result: bool,
-    ) -> Result<(Template, Vec<ResultColumn>)> {
-        // The select list is also computed for rows that are skipped.
-        if query.rel.notifies() {
-            let what = "pg_notify() in a query that locks rows";
-            let hint = "Lock the rows in a subquery, and call the function outside of it.";
-            return Err(Failure::unsupported(what).with_hint(hint));
-        }
-        let (strength, names) = extension::row_lock(clause);
-        let names: Vec<String> = names.into_iter().map(fold_case).collect();
-        let (mut limit, mut offset) = (None, None);
-        if let Rel::Limit {
-            input,
-            limit: l,
-            offset: o,
-        } = query.rel
-        {
-            (limit, offset) = (l, o);
-            query.rel = *input;
-        }
-        if is_result {
-            query = self.show_names(query)?;
-        }
-        let mut carried = Carried {
-            names: &names,
-            items: &self.statement.effects.lock_names,
-            scans: Vec::new(),
-        };
-        carried.carry(&mut query.rel, None)?;
-        let is_found = |name| carried.scans.iter().any(|s| carried.name(s) == Some(name));
-        if let Some(name) = names.iter().find(|name| !is_found(name)) {
-            return Err(Failure::new(
-                SqlState::UndefinedTable,
-                format!("relation \"{name}\" in FOR UPDATE clause not found in FROM clause"),
-            ));
-        }
-        let columns: Vec<ResultColumn> = query.columns.iter().map(|(_, c)| c.clone()).collect();
-        let shown = columns.len();
-        let mut targets = Vec::new();
-        for scan in carried.scans {
-            let lockable = self.statement.effects.lockable.remove(&scan.id);
-            let lockable = lockable.ok_or_else(|| refused("this kind of relation"))?;
-            if let Some(allowed) = lockable? {
-                self.guard(&mut query.rel, &scan, &allowed);
+/// Records the name of the `FROM` item that the scans of `rel` belong to, for the `OF` list of a locking clause. `None`
+/// means a `WITH` query.
+pub(super) fn note_name(statement: &mut Statement, rel: &mut Rel, name: Option<&str>) {
+    if statement.effects.locks_rows {
+        let names = &mut statement.effects.lock_names;
+        rel.scans_mut(&mut |scan| {
+            if names.get(&scan.id) != Some(&None) {
+                names.insert(scan.id, name.map(str::to_owned));
             }
-            targets.push(LockTarget {
-                collection: scan.collection.clone(),
-                partitions: scan
-                    .partitions
-                    .iter()
-                    .flat_map(|tree| &tree.leaves)
-                    .map(|leaf| {
-                        (
-                            nodedb_expr::oid::table_oid(&leaf.scan.collection),
-                            leaf.scan.collection.id,
-                        )
-                    })
-                    .collect(),
-                first: query.columns.len(),
-            });
-            for (id, data_type) in scan.row_identity() {
-                let column = ResultColumn {
-                    name: format!("{id:?}"),
-                    data_type,
-                    shown_as: None,
-                    source: Default::default(),
-                };
-                query.columns.push((id, column));
-            }
-        }
-        self.statement.attach_extras(&mut query.rel);
-        let lock = match strength {
-            LockStrength::Update => Lock::Update,
-            LockStrength::NoKeyUpdate => Lock::NoKeyUpdate,
-            LockStrength::Share => Lock::Share,
-            LockStrength::KeyShare => Lock::KeyShare,
-        };
-        let waiting = match clause.nonblock {
-            None => LockWaiting::Wait,
-            Some(ast::NonBlock::Nowait) => LockWaiting::Fail,
-            Some(ast::NonBlock::SkipLocked) => LockWaiting::Skip,
-        };
-        let template = LockTemplate {
-            query,
-            limit,
-            offset,
-            shown,
-            targets,
-            lock,
-            waiting,
-        };
-        Ok((Template::Lock(Box::new(template)), columns))
+        });
     }
+}
+
+fn without_clause<'q>(
+    binder: &mut Binder<'_>,
+    query: &'q ast::Query,
+) -> Result<(Query, &'q ast::LockClause)> {
+    let [clause] = &query.locks[..] else {
+        return Err(Failure::unsupported("several locking clauses"));
+    };
+    let mut plain = query.clone();
+    plain.locks.clear();
+    let around = std::mem::replace(&mut binder.statement.effects.locks_rows, true);
+    let bound = binder.query(&plain);
+    binder.statement.effects.locks_rows = around;
+    Ok((bound?, clause))
+}
+
+/// `is_result`: the client gets its rows.
+fn lock_template(
+    binder: &mut Binder<'_>,
+    mut query: Query,
+    clause: &ast::LockClause,
+    is_result: bool,
+) -> Result<(Template, Vec<ResultColumn>)> {
+    // The select list is also computed for rows that are skipped.
+    if query.rel.notifies() {
+        let what = "pg_notify() in a query that locks rows";
+        let hint = "Lock the rows in a subquery, and call the function outside of it.";
+        return Err(Failure::unsupported(what).with_hint(hint));
+    }
+    let (strength, names) = extension::row_lock(clause);
+    let names: Vec<String> = names.into_iter().map(fold_case).collect();
+    let (mut limit, mut offset) = (None, None);
+    if let Rel::Limit {
+        input,
+        limit: l,
+        offset: o,
+    } = query.rel
+    {
+        (limit, offset) = (l, o);
+        query.rel = *input;
+    }
+    if is_result {
+        query = registry::show_names(binder, query)?;
+    }
+    let mut carried = Carried {
+        names: &names,
+        items: &binder.statement.effects.lock_names,
+        scans: Vec::new(),
+    };
+    carried.carry(&mut query.rel, None)?;
+    let is_found = |name| carried.scans.iter().any(|s| carried.name(s) == Some(name));
+    if let Some(name) = names.iter().find(|name| !is_found(name)) {
+        return Err(Failure::new(
+            SqlState::UndefinedTable,
+            format!("relation \"{name}\" in FOR UPDATE clause not found in FROM clause"),
+        ));
+    }
+    let columns: Vec<ResultColumn> = query.columns.iter().map(|(_, c)| c.clone()).collect();
+    let shown = columns.len();
+    let mut targets = Vec::new();
+    for scan in carried.scans {
+        let lockable = binder.statement.effects.lockable.remove(&scan.id);
+        let lockable = lockable.ok_or_else(|| refused("this kind of relation"))?;
+        if let Some(allowed) = lockable? {
+            policy::guard(&mut query.rel, &scan, &allowed);
+        }
+        targets.push(LockTarget {
+            collection: scan.collection.clone(),
+            partitions: scan
+                .partitions
+                .iter()
+                .flat_map(|tree| &tree.leaves)
+                .map(|leaf| {
+                    (
+                        nodedb_expr::oid::table_oid(&leaf.scan.collection),
+                        leaf.scan.collection.id,
+                    )
+                })
+                .collect(),
+            first: query.columns.len(),
+        });
+        for (id, data_type) in scan.row_identity() {
+            let column = ResultColumn {
+                name: format!("{id:?}"),
+                data_type,
+                shown_as: None,
+                source: Default::default(),
+            };
+            query.columns.push((id, column));
+        }
+    }
+    binder.statement.attach_extras(&mut query.rel);
+    let lock = match strength {
+        LockStrength::Update => Lock::Update,
+        LockStrength::NoKeyUpdate => Lock::NoKeyUpdate,
+        LockStrength::Share => Lock::Share,
+        LockStrength::KeyShare => Lock::KeyShare,
+    };
+    let waiting = match clause.nonblock {
+        None => LockWaiting::Wait,
+        Some(ast::NonBlock::Nowait) => LockWaiting::Fail,
+        Some(ast::NonBlock::SkipLocked) => LockWaiting::Skip,
+    };
+    let template = LockTemplate {
+        query,
+        limit,
+        offset,
+        shown,
+        targets,
+        lock,
+        waiting,
+    };
+    Ok((Template::Lock(Box::new(template)), columns))
 }
 
 impl LockTemplate {

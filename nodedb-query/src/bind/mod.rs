@@ -18,6 +18,12 @@
 //! * [`OptionalDefinition`] is empty for an ordinary statement. It is set while a view, a constraint or another definition
 //!   is checked or resolved.
 //! * [`Source`] says where the current text comes from, since a statement also binds the views and policies that it uses.
+//!
+//! # Where code goes
+//!
+//! The core is methods of [`Binder`]: expressions, names, coercion, calls, `FROM`, `SELECT`, grouping and writes. A feature,
+//! such as [`gaps`] or [`history`], is a module of functions that the core calls as `gaps::fill(…)`. Such a function takes
+//! the context or one part of the state if that is enough, and the binder otherwise, as when it binds subexpressions.
 
 mod aggregate;
 mod array;
@@ -108,6 +114,8 @@ use sqlparser::tokenizer::Span;
 
 use crate::context::BindContext;
 use permit::Permitted;
+use routine::statement;
+use select::why;
 use state::{Levels, OptionalDefinition, Source, Statement};
 
 pub use define::{
@@ -227,7 +235,7 @@ fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<
     let mut procedure = None;
     let (command, template, columns) = match statement {
         ast::Statement::Call(call) => {
-            let (template, columns, call) = binder.procedure_call(call)?;
+            let (template, columns, call) = statement::procedure_call(&mut binder, call)?;
             procedure = Some(call);
             (Command::Select, template, columns)
         }
@@ -235,7 +243,7 @@ fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<
             binder.behind_with(query)?
         }
         ast::Statement::Query(query) if !query.locks.is_empty() => {
-            let (template, columns) = binder.locking(query)?;
+            let (template, columns) = lock::locking(&mut binder, query)?;
             (Command::Select, template, columns)
         }
         ast::Statement::Query(query) => {
@@ -244,7 +252,7 @@ fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<
             (Command::Select, template, columns)
         }
         why if let Some((key, query)) = nodedb_sql::extension::explained_row(why) => {
-            let query = binder.explain_why(key, query)?;
+            let query = why::explain(&mut binder, key, query)?;
             let (template, columns) = binder.read_template(query)?;
             (Command::Select, template, columns)
         }
@@ -320,7 +328,7 @@ impl<'a> Binder<'a> {
 
     /// What a query is kept as, and the columns that it shows.
     fn read_template(&mut self, query: Query) -> Result<(Template, Vec<ResultColumn>)> {
-        let mut query = self.show_names(query)?;
+        let mut query = registry::show_names(self, query)?;
         self.statement.attach_extras(&mut query.rel);
         let traced = |(id, c): &(ColumnId, ResultColumn)| ResultColumn {
             source: query.rel.source_of(*id).unwrap_or_default(),
@@ -403,7 +411,7 @@ impl<'a> Binder<'a> {
     fn convert(&mut self, e: Expr, to: DataType, explicit: bool) -> Result<Expr> {
         match e {
             e if matches!(to, DataType::Rounded(..) | DataType::WideNumeric(..)) => {
-                self.round_seconds(e, to, explicit)
+                time::round_seconds(self, e, to, explicit)
             }
             // The cast keeps the blanks of a `char(n)`.
             e if explicit
@@ -417,7 +425,7 @@ impl<'a> Binder<'a> {
                 if self.definition.is_row_expression() {
                     define::check_lasts(&text, to)?;
                 }
-                if let Some(moment) = self.named_moment(&text, to)? {
+                if let Some(moment) = time::named_moment(self, &text, to)? {
                     return Ok(moment);
                 }
                 let is_cut =
@@ -425,11 +433,11 @@ impl<'a> Binder<'a> {
                 let value = if explicit && is_cut {
                     nodedb_expr::function::cast::cast(Value::Text(text), &to, true)
                 } else {
-                    self.read_literal(&text, position, to)
+                    style::read_literal(self, &text, position, to)
                 };
                 match value {
                     Ok(value) => {
-                        self.note_literal(position, &value, to);
+                        stored::note_literal(self, position, &value, to);
                         Ok(sized_constant(value, to))
                     }
                     Err(failure) if position > 0 && failure.position().is_none() => {
@@ -447,11 +455,13 @@ impl<'a> Binder<'a> {
                 self.convert(Expr::Parameter(index, declared), to, explicit)
             }
             // A cast to jsonb says that the field is nothing else.
-            e if explicit && to == DataType::Jsonb && self.is_field(&e) => Ok(Expr::Cast {
-                operand: Box::new(e),
-                to,
-                explicit,
-            }),
+            e if explicit && to == DataType::Jsonb && document::is_field(&self.statement, &e) => {
+                Ok(Expr::Cast {
+                    operand: Box::new(e),
+                    to,
+                    explicit,
+                })
+            }
             e if e.data_type() == to => Ok(e),
             e if plain(to.element_or_self()) == DataType::Text(None)
                 && matches!(
@@ -459,12 +469,12 @@ impl<'a> Binder<'a> {
                     Some(CatalogType::Registered(_) | CatalogType::AllRegistered(_))
                 ) =>
             {
-                let name = self.as_name(e)?;
+                let name = registry::as_name(self, e)?;
                 self.convert(name, to, explicit)
             }
-            e if self.is_field(&e) => match explicit {
-                true => self.field_into(e, to, true),
-                false => self.field_as(e, to),
+            e if document::is_field(&self.statement, &e) => match explicit {
+                true => document::field_into(self, e, to, true),
+                false => document::field_as(self, e, to),
             },
             e if let (DataType::Record(_), DataType::Record(to)) = (e.data_type(), to) => {
                 self.convert_row(e, to, explicit)
@@ -483,7 +493,7 @@ impl<'a> Binder<'a> {
                     }),
                 }
             }
-            e => match self.cast_in_zone(e, to, explicit)? {
+            e => match zone::cast_in_zone(self, e, to, explicit)? {
                 Ok(cast) => Ok(cast),
                 Err(e) => Ok(Expr::Cast {
                     operand: Box::new(e),

@@ -12,8 +12,8 @@ use nodedb_types::schema::POINT_ID;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::Ident;
 
-use super::resolve::Renamed;
-use super::{Binder, system_column};
+use super::resolve::{self, Renamed};
+use super::{Binder, document, history, resolution, system_column, variable};
 
 /// A column that a query can name.
 #[derive(Clone, Debug)]
@@ -188,7 +188,7 @@ impl Binder<'_> {
 
     /// Binds a column reference, which may be qualified, as in `t.a`.
     pub(super) fn column(&mut self, parts: &[Ident]) -> Result<Expr> {
-        if let Some(variable) = self.variable(parts)? {
+        if let Some(variable) = variable::reference(self, parts)? {
             return Ok(variable);
         }
         let (schema, relation, column) = match parts {
@@ -225,8 +225,8 @@ impl Binder<'_> {
                     .filter(|r| wanted.is_none() || is_called(r));
                 let owners = owners.cloned().collect::<Vec<_>>();
                 let found = match is_system_time {
-                    true => self.system_time_column(&owners, &name, depth),
-                    false => self.system_column(&owners, &name, depth),
+                    true => history::system_time_column(self, &owners, &name, depth),
+                    false => system_column::find(self, &owners, &name, depth),
                 };
                 if let Some(found) = found.map_err(|f| self.at(f, span))? {
                     return Ok(found);
@@ -242,7 +242,7 @@ impl Binder<'_> {
             match found[..] {
                 [] if scope.relations.iter().any(|r| r.document.is_some()) => {
                     let scope = scope.clone();
-                    let field = self.field_named(&scope, depth, parts);
+                    let field = document::field_named(self, &scope, depth, parts);
                     if let Some(field) = field.map_err(|f| self.at(f, span))? {
                         return Ok(field);
                     }
@@ -252,8 +252,8 @@ impl Binder<'_> {
                     let found = self.value_of(column, depth > 0);
                     let id = column.id;
                     self.statement.permissions.names(id);
-                    self.record_column(depth, id, None);
-                    self.note_column(parts, parts.len() - 1, depth, id);
+                    resolution::record_column(self, depth, id, None);
+                    resolve::note_column(self, parts, parts.len() - 1, depth, id);
                     return Ok(found);
                 }
                 _ => {
@@ -280,7 +280,7 @@ impl Binder<'_> {
     fn long_name(&mut self, parts: &[Ident]) -> Result<Expr> {
         for depth in 0..self.levels.scopes.len() {
             let scope = self.levels.scopes[self.levels.scopes.len() - 1 - depth].clone();
-            if let Some(field) = self.field_named(&scope, depth, parts)? {
+            if let Some(field) = document::field_named(self, &scope, depth, parts)? {
                 return Ok(field);
             }
         }

@@ -16,7 +16,10 @@ use sqlparser::tokenizer::Span;
 
 use super::row::is_constructor;
 use super::start::Start;
-use super::{Binder, type_of};
+use super::{
+    Binder, catalog, citext, collation, document, extension, quantified, registry, setting, time,
+    type_of, variable, zone,
+};
 
 /// Returns the `CompareOp` for a comparison operator, or `None` for any other operator.
 pub(super) fn comparison(op: &BinaryOperator) -> Option<CompareOp> {
@@ -90,12 +93,12 @@ impl Binder<'_> {
     }
 
     pub(super) fn compare(&mut self, op: CompareOp, l: Expr, r: Expr) -> Result<Expr> {
-        if self.is_field(&l) != self.is_field(&r) {
-            return self.compare_field(op, l, r);
+        if document::is_field(&self.statement, &l) != document::is_field(&self.statement, &r) {
+            return document::compare_field(self, op, l, r);
         }
         let mut both: [Expr; 2] = self.unify_operands(op, l, r)?.into();
         if !matches!(op, CompareOp::Eq | CompareOp::NotEq) {
-            self.apply_collation(&mut both)?;
+            collation::apply(&self.statement, &mut both)?;
         }
         let [l, r] = both;
         Ok(Expr::Compare(op, Box::new(l), Box::new(r)))
@@ -108,11 +111,11 @@ impl Binder<'_> {
         l: Expr,
         r: Expr,
     ) -> Result<(Expr, Expr)> {
-        if self.is_field(&l) != self.is_field(&r) {
-            return self.beside_field(l, r);
+        if document::is_field(&self.statement, &l) != document::is_field(&self.statement, &r) {
+            return document::beside_field(self, l, r);
         }
-        let l = self.beside_registered(l, &r)?;
-        let r = self.beside_registered(r, &l)?;
+        let l = registry::beside_registered(self, l, &r)?;
+        let r = registry::beside_registered(self, r, &l)?;
         let l = self.beside_row(l, &r)?;
         let r = self.beside_row(r, &l)?;
         self.statement
@@ -166,12 +169,12 @@ impl Binder<'_> {
     ) -> Result<Expr> {
         let span = left.start();
         if *op == BinaryOperator::Overlaps {
-            return self.overlaps(left, right, span);
+            return time::overlaps(self, left, right, span);
         }
         let symbol = symbol(op)?;
         let (l, r) = (self.expr(left)?, self.expr(right)?);
-        if let Some(function) = self.trigram_operator(&symbol, [&l, &r]) {
-            return self.trigram_call(function, [l, r]);
+        if let Some(function) = setting::trigram_operator(self, &symbol, [&l, &r]) {
+            return setting::trigram_call(self, function, [l, r]);
         }
         let (symbol, negated) = without_negation(&symbol);
         let call = self.call(symbol, vec![l, r], span)?;
@@ -199,34 +202,35 @@ impl Binder<'_> {
         {
             return self.type_name(e);
         }
-        if arguments.first().is_some_and(|e| self.starts_at_zero(e))
+        if arguments
+            .first()
+            .is_some_and(|e| variable::starts_at_zero(&self.statement, e))
             && matches!(name, "array_lower" | "array_upper" | "array_position")
         {
-            return self.position_from_zero(name, arguments, span);
+            return variable::position_from_zero(self, name, arguments, span);
         }
-        let (name, arguments) = self.without_case(name, arguments)?;
-        let arguments = self.named_arguments(name, arguments)?;
+        let (name, arguments) = citext::without_case(self, name, arguments)?;
+        let arguments = registry::named_arguments(self, name, arguments)?;
         let arguments = self.padded_arguments(name, arguments)?;
-        let arguments = self.field_arguments(name, arguments)?;
+        let arguments = document::field_arguments(self, name, arguments)?;
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
-        self.require_extension(name, &types)
-            .map_err(|f| self.at(f, span))?;
+        extension::require(self, name, &types).map_err(|f| self.at(f, span))?;
         let resolved = resolve(name, &types).map_err(|f| self.at(f, span))?;
         let mut arguments = arguments
             .into_iter()
             .zip(&resolved.arguments)
             .map(|(e, to)| self.coerce(e, *to))
             .collect::<Result<Vec<_>>>()?;
-        if let Some(call) = self.call_with_setting(resolved.function, &mut arguments)? {
+        if let Some(call) = setting::call_with_setting(self, resolved.function, &mut arguments)? {
             return Ok(call);
         }
-        if let Some(call) = self.call_in_zone(resolved.function, &mut arguments)? {
+        if let Some(call) = zone::call_in_zone(self, resolved.function, &mut arguments)? {
             return Ok(call);
         }
         self.statement.calls.sequences |= resolved.function.is_of_sequences();
         self.statement.calls.locks |= resolved.function.takes_locks();
         self.statement.effects.notifies |= resolved.function.notifies();
-        if let Some(lookup) = self.access_lookup(resolved.function) {
+        if let Some(lookup) = catalog::access_lookup(self, resolved.function) {
             return Ok(Expr::Access {
                 function: resolved.function,
                 arguments,
@@ -377,7 +381,7 @@ impl Binder<'_> {
                 },
             );
         }
-        let Some(elements) = self.written_scalars(right) else {
+        let Some(elements) = quantified::written_scalars(right) else {
             return self.over_array(left, op, right, any);
         };
         let elements: Vec<&ast::Expr> = elements.iter().collect();
@@ -421,16 +425,16 @@ impl Binder<'_> {
                 let equal = self.over_array(left, &BinaryOperator::Eq, right, true)?;
                 return Ok(equal.negate());
             }
-            _ => return self.over_elements(left, op, right, any),
+            _ => return quantified::over_elements(self, left, op, right, any),
         }
         let left = self.expr(left)?;
         let (right, _) = self.array_operand(right)?;
-        if self.is_field(&right) {
-            return self.in_field(left, right);
+        if document::is_field(&self.statement, &right) {
+            return document::in_field(self, left, right);
         }
         let left = match type_of(&right) {
-            Some(DataType::Array(element)) if self.is_field(&left) => {
-                self.field_as(left, element.into())?
+            Some(DataType::Array(element)) if document::is_field(&self.statement, &left) => {
+                document::field_as(self, left, element.into())?
             }
             Some(DataType::Array(element)) if left.is_unknown() => {
                 self.coerce(left, plain(element.into()))?
@@ -463,7 +467,7 @@ impl Binder<'_> {
         what: &str,
         items: Vec<Expr>,
     ) -> Result<(Vec<Expr>, DataType)> {
-        let items = self.unified_fields(items)?;
+        let items = document::unified_fields(self, items)?;
         let data_type = super::common_type_of(what, items.iter())?;
         let items = items
             .into_iter()

@@ -12,9 +12,9 @@ use nodedb_expr::rel::Scan;
 use nodedb_types::partition::{Bound, remainder_key};
 use nodedb_types::{Collection, DataType, Failure, Result, Value, budget};
 
-use super::Binder;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation};
+use super::{Binder, collation, define};
 use crate::context::BindContext;
 
 /// Tests whether stored rows satisfy the bounds of their partition and of its ancestors.
@@ -27,8 +27,8 @@ pub struct PartitionCheck {
 impl PartitionCheck {
     pub fn new(table: &Arc<Collection>, context: &BindContext<'_>) -> Result<PartitionCheck> {
         let mut binder = Binder::new(context, &[]);
-        let (scan, _) = binder.scan_of(table)?;
-        let condition = binder.partition_constraint(table, &scan.columns)?;
+        let (scan, _) = define::scan_of(&mut binder, table)?;
+        let condition = constraint(&mut binder, table, &scan.columns)?;
         let columns: Vec<usize> = condition
             .columns()
             .iter()
@@ -53,9 +53,9 @@ pub fn is_same_condition(
     context: &BindContext<'_>,
 ) -> Result<bool> {
     let mut binder = Binder::new(context, &[]);
-    let (_, relation) = binder.scan_of(partition)?;
-    let wanted = binder.over(parent, &relation, wanted)?;
-    Ok(wanted.is_equivalent(&binder.over(partition, &relation, own)?))
+    let (_, relation) = define::scan_of(&mut binder, partition)?;
+    let wanted = define::over(&mut binder, parent, &relation, wanted)?;
+    Ok(wanted.is_equivalent(&define::over(&mut binder, partition, &relation, own)?))
 }
 
 /// Creates a named relation that exposes a table's columns under the given column ids.
@@ -108,151 +108,167 @@ fn is_within(key: &[Expr], bound: &Bound<Vec<u8>>) -> Expr {
     }
 }
 
-impl Binder<'_> {
-    /// Attaches the partition tree to the scan of a partitioned table. With `is_only` (`ONLY`), the tree is empty.
-    pub(super) fn add_partitions(
-        &mut self,
-        scan: &mut Scan,
-        relation: &mut NamedRelation,
-        is_only: bool,
-    ) -> Result<()> {
-        if !scan.collection.is_partitioned() {
-            return Ok(());
-        }
-        let (table, mut leaves) = (scan.collection.clone(), Vec::new());
-        let root = match is_only {
-            true => Level::new(table, Vec::new()),
-            false => self.level(table, scan, &mut leaves)?,
+/// Attaches the partition tree to the scan of a partitioned table. With `is_only` (`ONLY`), the tree is empty.
+pub(super) fn add_partitions(
+    binder: &mut Binder<'_>,
+    scan: &mut Scan,
+    relation: &mut NamedRelation,
+    is_only: bool,
+) -> Result<()> {
+    if !scan.collection.is_partitioned() {
+        return Ok(());
+    }
+    let (table, mut leaves) = (scan.collection.clone(), Vec::new());
+    let root = match is_only {
+        true => Level::new(table, Vec::new()),
+        false => bind_level(binder, table, scan, &mut leaves)?,
+    };
+    let oid = binder.column_id();
+    scan.partitions = Some(Arc::new(Partitions { root, leaves, oid }));
+    relation.scan = Some(Arc::new(scan.clone()));
+    Ok(())
+}
+
+fn bind_level(
+    binder: &mut Binder<'_>,
+    table: Arc<Collection>,
+    root: &Scan,
+    leaves: &mut Vec<Leaf>,
+) -> Result<Level> {
+    let key = partition_key(
+        binder,
+        &table,
+        &relation_over(&root.collection, &root.columns)?,
+    )?;
+    let partitions = binder.context.catalog.partitions(&table);
+    let mut level = Level::new(table, key);
+    for partition in partitions {
+        // Columns differ only within an ALTER TABLE that has not reached this partition yet. It validates each by itself.
+        let (Ok(positions), Some(bound)) =
+            (positions(&root.collection, &partition), partition.bound())
+        else {
+            continue;
         };
-        let oid = self.column_id();
-        scan.partitions = Some(Arc::new(Partitions { root, leaves, oid }));
-        relation.scan = Some(Arc::new(scan.clone()));
-        Ok(())
-    }
-
-    fn level(
-        &mut self,
-        table: Arc<Collection>,
-        root: &Scan,
-        leaves: &mut Vec<Leaf>,
-    ) -> Result<Level> {
-        let key = self.partition_key(&table, &relation_over(&root.collection, &root.columns)?)?;
-        let partitions = self.context.catalog.partitions(&table);
-        let mut level = Level::new(table, key);
-        for partition in partitions {
-            // Columns differ only within an ALTER TABLE that has not reached this partition yet. It validates each by itself.
-            let (Ok(positions), Some(bound)) =
-                (positions(&root.collection, &partition), partition.bound())
-            else {
-                continue;
-            };
-            let child = if partition.is_partitioned() {
-                Child::Level(self.nested(|binder| binder.level(partition.clone(), root, leaves))?)
-            } else {
-                let columns = partition.columns.iter().map(|_| self.column_id()).collect();
-                let scan = self.leaf_scan(&partition, columns)?;
-                let indexes = same_indexes(
-                    (&root.collection, &root.indexes),
-                    (&partition, scan.indexes.to_vec()),
-                );
-                leaves.push(Leaf {
-                    scan,
-                    positions,
-                    indexes,
-                });
-                Child::Leaf(leaves.len() - 1)
-            };
-            level.add(bound, child);
-        }
-        Ok(level.sorted())
-    }
-
-    /// Creates a scan of a leaf partition. The scan gets its id during planning, and does not count as one of the
-    /// statement's relations.
-    pub(super) fn leaf_scan(
-        &mut self,
-        table: &Arc<Collection>,
-        columns: Vec<ColumnId>,
-    ) -> Result<Scan> {
-        self.pin(table);
-        let mut indexes = self.context.catalog.indexes(table.id);
-        indexes.retain(|index| super::relation::is_for_scans(index));
-        let mut all = Vec::new();
-        for (id, column) in columns.iter().zip(&table.columns) {
-            self.declare_collation(*id, column.collation.as_ref());
-            self.statement
+        let child = if partition.is_partitioned() {
+            Child::Level(
+                binder.nested(|binder| bind_level(binder, partition.clone(), root, leaves))?,
+            )
+        } else {
+            let columns = partition
                 .columns
-                .catalog_types
-                .extend(column.shown_as.map(|shown| (*id, shown)));
-            all.push(NamedColumn {
-                name: column.name.clone(),
-                id: *id,
-                data_type: column.data_type.unrounded(),
+                .iter()
+                .map(|_| binder.column_id())
+                .collect();
+            let scan = leaf_scan(binder, &partition, columns)?;
+            let indexes = same_indexes(
+                (&root.collection, &root.indexes),
+                (&partition, scan.indexes.to_vec()),
+            );
+            leaves.push(Leaf {
+                scan,
+                positions,
+                indexes,
             });
-        }
-        let resolutions = self.definition.take_resolutions();
-        let computed = self.computed_of(table, &all);
-        self.definition.restore_resolutions(resolutions);
-        Ok(Scan {
-            id: 0,
-            name: table.name.to_string(),
-            collection: table.clone(),
-            indexes: indexes.into(),
-            columns,
-            identity: std::array::from_fn(|_| self.column_id()),
-            extras: Vec::new(),
-            computed: computed?,
-            shards: None,
-            allowed: None,
-            is_fenced: false,
-            hints: Default::default(),
-            partitions: None,
-        })
-    }
-
-    /// The key of a partitioned table, over a relation that has the same columns.
-    fn partition_key(&mut self, table: &Collection, relation: &NamedRelation) -> Result<Vec<Expr>> {
-        let resolutions = self.definition.take_resolutions();
-        let part = |at: &usize| {
-            let column = &table.columns[*at];
-            if let Some(text) = column.default.as_ref().filter(|_| column.is_hidden) {
-                let bound = self.over(table, relation, text)?;
-                return self.assigned(table, *at, bound);
-            }
-            let own = relation.columns.iter().find(|own| own.name == column.name);
-            let own =
-                own.ok_or_else(|| Failure::internal("a partition without the columns of the key"))?;
-            Ok(Expr::column(own.id, own.data_type))
+            Child::Leaf(leaves.len() - 1)
         };
-        let key = table.partition_key().iter().map(part).collect();
-        self.definition.restore_resolutions(resolutions);
-        key
+        level.add(bound, child);
     }
+    Ok(level.sorted())
+}
 
-    /// Builds the partition constraint of a table over `columns`. It is the constant `true` for a table that is not a
-    /// partition.
-    pub(super) fn partition_constraint(
-        &mut self,
-        table: &Arc<Collection>,
-        columns: &[ColumnId],
-    ) -> Result<Expr> {
-        let (relation, catalog) = (relation_over(table, columns)?, self.context.catalog.clone());
-        let (mut terms, mut table) = (Vec::new(), table.clone());
-        while let (Some(parent), Some(bound)) = (catalog.parent(&table), table.bound()) {
-            let key = self.partition_key(&parent, &relation)?;
-            match bound {
-                Bound::Default => {
-                    let others = catalog.partitions(&parent);
-                    let bounds = others
-                        .iter()
-                        .filter_map(|other| other.bound())
-                        .filter(|other| *other != bound);
-                    terms.extend(bounds.map(|other| is_within(&key, other).negate()));
-                }
-                bound => terms.push(is_within(&key, bound)),
-            }
-            table = parent;
-        }
-        Ok(Expr::all(terms))
+/// Creates a scan of a leaf partition. The scan gets its id during planning, and does not count as one of the
+/// statement's relations.
+pub(super) fn leaf_scan(
+    binder: &mut Binder<'_>,
+    table: &Arc<Collection>,
+    columns: Vec<ColumnId>,
+) -> Result<Scan> {
+    binder.pin(table);
+    let mut indexes = binder.context.catalog.indexes(table.id);
+    indexes.retain(|index| super::relation::is_for_scans(index));
+    let mut all = Vec::new();
+    for (id, column) in columns.iter().zip(&table.columns) {
+        collation::declare(&mut binder.statement, *id, column.collation.as_ref());
+        binder
+            .statement
+            .columns
+            .catalog_types
+            .extend(column.shown_as.map(|shown| (*id, shown)));
+        all.push(NamedColumn {
+            name: column.name.clone(),
+            id: *id,
+            data_type: column.data_type.unrounded(),
+        });
     }
+    let resolutions = binder.definition.take_resolutions();
+    let computed = define::computed_of(binder, table, &all);
+    binder.definition.restore_resolutions(resolutions);
+    Ok(Scan {
+        id: 0,
+        name: table.name.to_string(),
+        collection: table.clone(),
+        indexes: indexes.into(),
+        columns,
+        identity: std::array::from_fn(|_| binder.column_id()),
+        extras: Vec::new(),
+        computed: computed?,
+        shards: None,
+        allowed: None,
+        is_fenced: false,
+        hints: Default::default(),
+        partitions: None,
+    })
+}
+
+/// The key of a partitioned table, over a relation that has the same columns.
+fn partition_key(
+    binder: &mut Binder<'_>,
+    table: &Collection,
+    relation: &NamedRelation,
+) -> Result<Vec<Expr>> {
+    let resolutions = binder.definition.take_resolutions();
+    let part = |at: &usize| {
+        let column = &table.columns[*at];
+        if let Some(text) = column.default.as_ref().filter(|_| column.is_hidden) {
+            let bound = define::over(binder, table, relation, text)?;
+            return binder.assigned(table, *at, bound);
+        }
+        let own = relation.columns.iter().find(|own| own.name == column.name);
+        let own =
+            own.ok_or_else(|| Failure::internal("a partition without the columns of the key"))?;
+        Ok(Expr::column(own.id, own.data_type))
+    };
+    let key = table.partition_key().iter().map(part).collect();
+    binder.definition.restore_resolutions(resolutions);
+    key
+}
+
+/// Builds the partition constraint of a table over `columns`. It is the constant `true` for a table that is not a
+/// partition.
+pub(super) fn constraint(
+    binder: &mut Binder<'_>,
+    table: &Arc<Collection>,
+    columns: &[ColumnId],
+) -> Result<Expr> {
+    let (relation, catalog) = (
+        relation_over(table, columns)?,
+        binder.context.catalog.clone(),
+    );
+    let (mut terms, mut table) = (Vec::new(), table.clone());
+    while let (Some(parent), Some(bound)) = (catalog.parent(&table), table.bound()) {
+        let key = partition_key(binder, &parent, &relation)?;
+        match bound {
+            Bound::Default => {
+                let others = catalog.partitions(&parent);
+                let bounds = others
+                    .iter()
+                    .filter_map(|other| other.bound())
+                    .filter(|other| *other != bound);
+                terms.extend(bounds.map(|other| is_within(&key, other).negate()));
+            }
+            bound => terms.push(is_within(&key, bound)),
+        }
+        table = parent;
+    }
+    Ok(Expr::all(terms))
 }

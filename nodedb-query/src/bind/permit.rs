@@ -13,8 +13,8 @@ use nodedb_types::access::{Access, Authority, ObjectKind, Part, Privilege};
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId};
 
-use super::Binder;
 use super::name::{NamedColumn, NamedRelation};
+use super::{Binder, variable};
 
 /// Proof that the privilege check of a statement has passed.
 pub(super) struct Permitted(());
@@ -163,7 +163,7 @@ impl Binder<'_> {
     ) -> T {
         let before = self.statement.permissions.named.len();
         let around = std::mem::replace(&mut self.statement.rows.is_in_definition, true);
-        let bound = self.without_variables(bind);
+        let bound = variable::without_variables(self, bind);
         self.statement.rows.is_in_definition = around;
         let own = |id: &ColumnId| {
             relation.document == Some(*id) || relation.columns.iter().any(|column| column.id == *id)

@@ -22,266 +22,281 @@ use nodedb_types::access::{Condition, Policy, PolicyCommand};
 use nodedb_types::{Collection, Column, DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
-use super::Binder;
 use super::name::{NamedColumn, NamedRelation, Scope};
+use super::{Binder, define, resolve, style};
 use crate::context::BindContext;
 
 /// The rows of a key-value collection that statements see.
 const NOT_EXPIRED: &str = "expires_at IS NULL OR expires_at > now()";
 
-impl Binder<'_> {
-    /// Whether the table's row policies apply to the statement's role.
-    pub(super) fn is_guarded(&self, collection: &Collection) -> bool {
-        let policies = &collection.policies;
-        // The text of a view is the same for everybody.
-        if !policies.is_enabled || self.definition.is_view() {
-            return false;
-        }
-        let who = self.who();
-        policies.hold_for(&collection.access, &who)
-            && !who.unrestricted_tables.contains(&collection.name)
+/// Whether the table's row policies apply to the statement's role.
+pub(super) fn is_guarded(binder: &Binder<'_>, collection: &Collection) -> bool {
+    let policies = &collection.policies;
+    // The text of a view is the same for everybody.
+    if !policies.is_enabled || binder.definition.is_view() {
+        return false;
     }
+    let who = binder.who();
+    policies.hold_for(&collection.access, &who)
+        && !who.unrestricted_tables.contains(&collection.name)
+}
 
-    /// Filters a scan down to the rows that have not expired and that the row policies for `command` allow.
-    pub(super) fn seen(&mut self, rel: Rel, command: PolicyCommand) -> Result<Rel> {
-        let Rel::Scan(scan) = &rel else {
-            return Ok(rel);
-        };
-        let scan = scan.clone();
-        let mut allowed = self.alive(&scan)?;
-        if self.is_guarded(&scan.collection) {
-            let policies = self.allowed(&scan.collection, &scan.columns, command)?;
-            allowed.extend(policies.conjuncts());
-        }
-        Ok(match allowed.is_empty() {
-            true => rel,
-            false => under(rel, Expr::all(allowed)),
-        })
+/// Filters a scan down to the rows that have not expired and that the row policies for `command` allow.
+pub(super) fn seen(binder: &mut Binder<'_>, rel: Rel, command: PolicyCommand) -> Result<Rel> {
+    let Rel::Scan(scan) = &rel else {
+        return Ok(rel);
+    };
+    let scan = scan.clone();
+    let mut allowed = alive(binder, &scan)?;
+    if is_guarded(binder, &scan.collection) {
+        let policies = using_condition(binder, &scan.collection, &scan.columns, command)?;
+        allowed.extend(policies.conjuncts());
     }
+    Ok(match allowed.is_empty() {
+        true => rel,
+        false => under(rel, Expr::all(allowed)),
+    })
+}
 
-    /// Returns the condition that excludes expired rows. The list is empty if the table's rows cannot expire.
-    pub(super) fn alive(&mut self, scan: &Scan) -> Result<Vec<Expr>> {
-        let collection = &scan.collection;
-        if collection.expiry().is_none() || self.definition.is_view() {
-            return Ok(Vec::new());
-        }
-        Ok(vec![self.policy(
-            collection,
-            &scan.columns,
-            &Condition::of(NOT_EXPIRED),
-        )?])
+/// Returns the condition that excludes expired rows. The list is empty if the table's rows cannot expire.
+pub(super) fn alive(binder: &mut Binder<'_>, scan: &Scan) -> Result<Vec<Expr>> {
+    let collection = &scan.collection;
+    if collection.expiry().is_none() || binder.definition.is_view() {
+        return Ok(Vec::new());
     }
+    Ok(vec![stored_policy(
+        binder,
+        collection,
+        &scan.columns,
+        &Condition::of(NOT_EXPIRED),
+    )?])
+}
 
-    /// Combines the `USING` conditions of the row policies for `command` into one condition on existing rows.
-    pub(super) fn allowed(
-        &mut self,
-        collection: &Collection,
-        columns: &[ColumnId],
-        command: PolicyCommand,
-    ) -> Result<Expr> {
+/// Combines the `USING` conditions of the row policies for `command` into one condition on existing rows.
+pub(super) fn using_condition(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    columns: &[ColumnId],
+    command: PolicyCommand,
+) -> Result<Expr> {
+    let using = |policy: &Policy| policy.using.clone();
+    let all = policies(binder, collection, columns, command, &using)?;
+    Ok(Expr::all(all.into_iter().map(|(_, e)| e).collect()))
+}
+
+/// Returns the row policy checks that a new row must pass. With `is_read`, they include the `SELECT` policies.
+pub(super) fn row_checks(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    columns: &[ColumnId],
+    command: PolicyCommand,
+    is_read: bool,
+) -> Result<Vec<RowCheck>> {
+    if !is_guarded(binder, collection) {
+        return Ok(Vec::new());
+    }
+    let check = |policy: &Policy| policy.check.clone().or_else(|| policy.using.clone());
+    let mut checks = policies(binder, collection, columns, command, &check)?;
+    if is_read {
+        // The statement may show it.
         let using = |policy: &Policy| policy.using.clone();
-        let all = self.policies(collection, columns, command, &using)?;
-        Ok(Expr::all(all.into_iter().map(|(_, e)| e).collect()))
+        checks.extend(policies(
+            binder,
+            collection,
+            columns,
+            PolicyCommand::Select,
+            &using,
+        )?);
     }
+    Ok(checks)
+}
 
-    /// Returns the row policy checks that a new row must pass. With `is_read`, they include the `SELECT` policies.
-    pub(super) fn row_checks(
-        &mut self,
-        collection: &Collection,
-        columns: &[ColumnId],
-        command: PolicyCommand,
-        is_read: bool,
-    ) -> Result<Vec<RowCheck>> {
-        if !self.is_guarded(collection) {
-            return Ok(Vec::new());
-        }
-        let check = |policy: &Policy| policy.check.clone().or_else(|| policy.using.clone());
-        let mut checks = self.policies(collection, columns, command, &check)?;
-        if is_read {
-            // The statement may show it.
-            let using = |policy: &Policy| policy.using.clone();
-            checks.extend(self.policies(collection, columns, PolicyCommand::Select, &using)?);
-        }
-        Ok(checks)
+/// The permissive policies as one condition, then each of the others.
+fn policies(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    columns: &[ColumnId],
+    command: PolicyCommand,
+    condition: &dyn Fn(&Policy) -> Option<Condition>,
+) -> Result<Vec<RowCheck>> {
+    if !binder.context.session.row_security {
+        let name = &collection.name;
+        let message =
+            format!("query would be affected by row-level security policy for table \"{name}\"");
+        return Err(Failure::new(SqlState::InsufficientPrivilege, message));
     }
-
-    /// The permissive policies as one condition, then each of the others.
-    fn policies(
-        &mut self,
-        collection: &Collection,
-        columns: &[ColumnId],
-        command: PolicyCommand,
-        condition: &dyn Fn(&Policy) -> Option<Condition>,
-    ) -> Result<Vec<RowCheck>> {
-        if !self.context.session.row_security {
-            let name = &collection.name;
-            let message = format!(
-                "query would be affected by row-level security policy for table \"{name}\""
-            );
-            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+    if binder.source.guarding.contains(&collection.id) {
+        let name = &collection.name;
+        let message = format!("infinite recursion detected in policy for relation \"{name}\"");
+        return Err(Failure::new(SqlState::InvalidObjectDefinition, message));
+    }
+    binder.statement.effects.hides_rows = true;
+    let who = binder.who();
+    let (mut permissive, mut restrictive) = (Vec::new(), Vec::new());
+    let (first, second): (Vec<_>, Vec<_>) = collection
+        .policies
+        .all
+        .iter()
+        .partition(|policy| policy.is_permissive);
+    for policy in first.into_iter().chain(second) {
+        // Without a permissive policy there are no rows, so what the others read needs no privileges.
+        if !policy.is_permissive && permissive.is_empty() {
+            break;
         }
-        if self.source.guarding.contains(&collection.id) {
-            let name = &collection.name;
-            let message = format!("infinite recursion detected in policy for relation \"{name}\"");
-            return Err(Failure::new(SqlState::InvalidObjectDefinition, message));
-        }
-        self.statement.effects.hides_rows = true;
-        let who = self.who();
-        let (mut permissive, mut restrictive) = (Vec::new(), Vec::new());
-        let (first, second): (Vec<_>, Vec<_>) = collection
-            .policies
-            .all
-            .iter()
-            .partition(|policy| policy.is_permissive);
-        for policy in first.into_iter().chain(second) {
-            // Without a permissive policy there are no rows, so what the others read needs no privileges.
-            if !policy.is_permissive && permissive.is_empty() {
-                break;
-            }
-            let is_meant = [PolicyCommand::All, command].contains(&policy.command);
-            let Some(condition) = condition(policy).filter(|_| is_meant && policy.is_for(&who))
-            else {
-                continue;
-            };
-            let bound = self.policy(collection, columns, &condition)?;
-
-            match policy.is_permissive {
-                true => permissive.push(bound),
-                false => restrictive.push((Some(policy.name.clone()), bound)),
-            }
-        }
-        let any = match permissive.len() {
-            0 => Expr::bool(false),
-            1 => permissive.remove(0),
-            _ => Expr::Or(permissive),
+        let is_meant = [PolicyCommand::All, command].contains(&policy.command);
+        let Some(condition) = condition(policy).filter(|_| is_meant && policy.is_for(&who)) else {
+            continue;
         };
-        let mut all = vec![(None, any)];
-        all.extend(restrictive);
-        Ok(all)
-    }
+        let bound = stored_policy(binder, collection, columns, &condition)?;
 
-    /// Binds the stored condition of a row policy. It can reference the columns of its own table, but nothing in the
-    /// enclosing statement. `columns` are the column ids of the table's scan.
-    pub(super) fn policy(
-        &mut self,
-        collection: &Collection,
-        columns: &[ColumnId],
-        condition: &Condition,
-    ) -> Result<Expr> {
-        let written = nodedb_sql::parse::expression(&condition.text)?;
-        let reads = std::mem::take(&mut self.source.reads);
-        // It is kept with names that do not depend on who reads them.
-        let path = std::mem::take(&mut self.source.path);
-        let policy_reads = self.source.policy_reads.replace(condition.reads.clone());
-        let bound = self.existing(|binder| binder.new_policy(collection, columns, &written));
-        self.source.policy_reads = policy_reads;
-        self.source.path = path;
-        self.source.reads = reads;
-        bound
+        match policy.is_permissive {
+            true => permissive.push(bound),
+            false => restrictive.push((Some(policy.name.clone()), bound)),
+        }
     }
+    let any = match permissive.len() {
+        0 => Expr::bool(false),
+        1 => permissive.remove(0),
+        _ => Expr::Or(permissive),
+    };
+    let mut all = vec![(None, any)];
+    all.extend(restrictive);
+    Ok(all)
+}
 
-    /// Binds the condition of a row policy that is being created. Names in the condition are resolved as in the current
-    /// statement, and the resolutions are recorded.
-    pub(super) fn new_policy(
-        &mut self,
-        collection: &Collection,
-        columns: &[ColumnId],
-        written: &ast::Expr,
-    ) -> Result<Expr> {
-        let named = collection.shown().map(|(at, column)| NamedColumn {
-            name: column.name.clone(),
-            id: columns[at],
-            data_type: column.data_type.unrounded(),
-        });
-        let named: Vec<NamedColumn> = named.collect();
-        let own = NamedRelation {
-            name: collection.name.to_string(),
-            schema: Some(collection.name.schema().to_owned()),
-            columns: named,
+/// Binds the stored condition of a row policy. It can reference the columns of its own table, but nothing in the
+/// enclosing statement. `columns` are the column ids of the table's scan.
+pub(super) fn stored_policy(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    columns: &[ColumnId],
+    condition: &Condition,
+) -> Result<Expr> {
+    let written = nodedb_sql::parse::expression(&condition.text)?;
+    let reads = std::mem::take(&mut binder.source.reads);
+    // It is kept with names that do not depend on who reads them.
+    let path = std::mem::take(&mut binder.source.path);
+    let policy_reads = binder.source.policy_reads.replace(condition.reads.clone());
+    let bound = style::existing(binder, |binder| {
+        new_policy(binder, collection, columns, &written)
+    });
+    binder.source.policy_reads = policy_reads;
+    binder.source.path = path;
+    binder.source.reads = reads;
+    bound
+}
+
+/// Binds the condition of a row policy that is being created. Names in the condition are resolved as in the current
+/// statement, and the resolutions are recorded.
+pub(super) fn new_policy(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    columns: &[ColumnId],
+    written: &ast::Expr,
+) -> Result<Expr> {
+    let named = collection.shown().map(|(at, column)| NamedColumn {
+        name: column.name.clone(),
+        id: columns[at],
+        data_type: column.data_type.unrounded(),
+    });
+    let named: Vec<NamedColumn> = named.collect();
+    let own = NamedRelation {
+        name: collection.name.to_string(),
+        schema: Some(collection.name.schema().to_owned()),
+        columns: named,
+        merged: Vec::new(),
+        scan: None,
+        scalar: false,
+        renamed: resolve::renamed_own(&binder.definition, collection, columns),
+        system: Vec::new(),
+        document: collection.document().map(|at| columns[at]),
+    };
+    let ctes = std::mem::take(&mut binder.levels.ctes);
+    let locks_rows = std::mem::take(&mut binder.statement.effects.locks_rows);
+    let into = binder.levels.current.into.take();
+    binder.source.guarding.push(collection.id);
+    let bound = binder.seeing(0, |binder| {
+        binder.levels.scopes.push(Scope {
+            relations: vec![own.clone()],
             merged: Vec::new(),
-            scan: None,
-            scalar: false,
-            renamed: self.renamed_own(collection, columns),
-            system: Vec::new(),
-            document: collection.document().map(|at| columns[at]),
-        };
-        let ctes = std::mem::take(&mut self.levels.ctes);
-        let locks_rows = std::mem::take(&mut self.statement.effects.locks_rows);
-        let into = self.levels.current.into.take();
-        self.source.guarding.push(collection.id);
-        let bound = self.seeing(0, |binder| {
-            binder.levels.scopes.push(Scope {
-                relations: vec![own.clone()],
-                merged: Vec::new(),
-            });
-            let bound = binder.defining(&own, |binder| {
-                binder.clause_condition(written, "POLICY", "policy expressions")
-            });
-            binder.levels.scopes.pop();
-            bound
         });
-        self.source.guarding.pop();
-        self.levels.current.into = into;
-        self.statement.effects.locks_rows = locks_rows;
-        self.levels.ctes = ctes;
+        let bound = binder.defining(&own, |binder| {
+            binder.clause_condition(written, "POLICY", "policy expressions")
+        });
+        binder.levels.scopes.pop();
         bound
-    }
+    });
+    binder.source.guarding.pop();
+    binder.levels.current.into = into;
+    binder.statement.effects.locks_rows = locks_rows;
+    binder.levels.ctes = ctes;
+    bound
+}
 
-    /// Binds a read of a system table, filtered to the rows that statements may see.
-    pub(super) fn system_table(
-        &mut self,
-        table: SystemTable,
-        alias: Option<&ast::TableAlias>,
-    ) -> Result<(Rel, NamedRelation)> {
-        let collection = table.collection;
-        if !self.who().is_superuser {
-            return Err(denied("table", &collection.name));
-        }
-        if self.statement.effects.locks_rows {
-            let message = format!("cannot lock rows in relation \"{}\"", collection.name);
-            return Err(Failure::new(SqlState::WrongObjectType, message));
-        }
-        let (rel, relation) = self.collection(collection.clone(), alias)?;
-        let columns = relation.scan.as_ref().map(|scan| scan.columns.clone());
-        let columns = columns.ok_or_else(|| Failure::internal("a collection that is no scan"))?;
-        let condition = self.policy(&collection, &columns, &Condition::of(table.condition))?;
-        Ok((under(rel, condition), relation))
+/// Binds a read of a system table, filtered to the rows that statements may see.
+pub(super) fn system_table(
+    binder: &mut Binder<'_>,
+    table: SystemTable,
+    alias: Option<&ast::TableAlias>,
+) -> Result<(Rel, NamedRelation)> {
+    let collection = table.collection;
+    if !binder.who().is_superuser {
+        return Err(denied("table", &collection.name));
     }
+    if binder.statement.effects.locks_rows {
+        let message = format!("cannot lock rows in relation \"{}\"", collection.name);
+        return Err(Failure::new(SqlState::WrongObjectType, message));
+    }
+    let (rel, relation) = binder.collection(collection.clone(), alias)?;
+    let columns = relation.scan.as_ref().map(|scan| scan.columns.clone());
+    let columns = columns.ok_or_else(|| Failure::internal("a collection that is no scan"))?;
+    let condition = stored_policy(
+        binder,
+        &collection,
+        &columns,
+        &Condition::of(table.condition),
+    )?;
+    Ok((under(rel, condition), relation))
+}
 
-    /// Restricts the target of a write to the rows that the statement may change. Returns whether the statement also reads
-    /// those rows.
-    pub(super) fn guard_target(
-        &mut self,
-        rel: &mut Rel,
-        scan: &Scan,
-        command: PolicyCommand,
-    ) -> Result<bool> {
-        let is_read = self.statement.permissions.has_named(&scan.columns);
-        let alive = self.alive(scan)?;
-        if !alive.is_empty() {
-            self.guard(rel, scan, &Expr::all(alive));
-        }
-        if self.is_guarded(&scan.collection) {
-            let mut allowed = self.allowed(&scan.collection, &scan.columns, command)?;
-            if is_read {
-                let shown = self.allowed(&scan.collection, &scan.columns, PolicyCommand::Select)?;
-                allowed = Expr::all([shown, allowed].map(Expr::conjuncts).concat());
-            }
-            self.guard(rel, scan, &allowed);
-        }
-        Ok(is_read)
+/// Restricts the target of a write to the rows that the statement may change. Returns whether the statement also reads
+/// those rows.
+pub(super) fn guard_target(
+    binder: &mut Binder<'_>,
+    rel: &mut Rel,
+    scan: &Scan,
+    command: PolicyCommand,
+) -> Result<bool> {
+    let is_read = binder.statement.permissions.has_named(&scan.columns);
+    let alive = alive(binder, scan)?;
+    if !alive.is_empty() {
+        guard(rel, scan, &Expr::all(alive));
     }
+    if is_guarded(binder, &scan.collection) {
+        let mut allowed = using_condition(binder, &scan.collection, &scan.columns, command)?;
+        if is_read {
+            let shown = using_condition(
+                binder,
+                &scan.collection,
+                &scan.columns,
+                PolicyCommand::Select,
+            )?;
+            allowed = Expr::all([shown, allowed].map(Expr::conjuncts).concat());
+        }
+        guard(rel, scan, &allowed);
+    }
+    Ok(is_read)
+}
 
-    /// Applies the condition `allowed` directly to the scan of a write's target table within `rel`.
-    pub(super) fn guard(&self, rel: &mut Rel, scan: &Scan, allowed: &Expr) {
-        rel.leaves_mut(&mut |leaf| {
-            if let Rel::Scan(found) = leaf
-                && found.id == scan.id
-            {
-                *leaf = under(leaf.clone(), allowed.clone());
-            }
-        });
-    }
+/// Applies the condition `allowed` directly to the scan of a write's target table within `rel`.
+pub(super) fn guard(rel: &mut Rel, scan: &Scan, allowed: &Expr) {
+    rel.leaves_mut(&mut |leaf| {
+        if let Rel::Scan(found) = leaf
+            && found.id == scan.id
+        {
+            *leaf = under(leaf.clone(), allowed.clone());
+        }
+    });
 }
 
 /// Builds a test for the rows of a table that the role's row policies let it see. Returns `None` if it sees all rows. Fails
@@ -294,11 +309,16 @@ pub fn rows_seen(
     time: Option<Arc<dyn TimeSource>>,
 ) -> Result<Option<Arc<dyn RowTest>>> {
     let mut binder = Binder::new(context, &[]);
-    if !binder.is_guarded(collection) {
+    if !is_guarded(&binder, collection) {
         return Ok(None);
     }
-    let (scan, _) = binder.scan_of(collection)?;
-    let allowed = binder.allowed(collection, &scan.columns, PolicyCommand::Select)?;
+    let (scan, _) = define::scan_of(&mut binder, collection)?;
+    let allowed = using_condition(
+        &mut binder,
+        collection,
+        &scan.columns,
+        PolicyCommand::Select,
+    )?;
     if allowed.has_subquery() {
         let what = "a change stream of a table with a subquery in its row policies";
         return Err(Failure::unsupported(what));
@@ -325,8 +345,8 @@ pub fn stream_filter(
 ) -> Result<Arc<dyn RowTest>> {
     let mut binder = Binder::new(context, &[]);
     let condition: &str = &binder.without_overloads(condition)?;
-    let (scan, relation) = binder.scan_of(collection)?;
-    let allowed = binder.over(collection, &relation, condition)?;
+    let (scan, relation) = define::scan_of(&mut binder, collection)?;
+    let allowed = define::over(&mut binder, collection, &relation, condition)?;
     let allowed = binder.resolve_unknown(allowed)?;
     if allowed.data_type() != DataType::Bool {
         let message = format!(

@@ -14,7 +14,7 @@ use super::from::named;
 use super::name::{NamedRelation, fold_case};
 use super::record::call;
 use super::set::no_columns;
-use super::{Binder, type_of};
+use super::{Binder, style, type_of};
 
 /// Describes one function of the `json_populate_record` and `json_to_record` family.
 #[derive(Clone, Copy)]
@@ -49,113 +49,111 @@ impl Populate<'_> {
     }
 }
 
-impl Binder<'_> {
-    /// Binds a call of `json_populate_record` or a related function, which returns a row or an array of rows. `listed` is
-    /// the row type of the call's column definition list.
-    pub(super) fn populate(
-        &mut self,
-        function: Populate<'_>,
-        mut arguments: Vec<Expr>,
-        listed: Option<RowType>,
-    ) -> Result<Expr> {
-        let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
-        let (base, document) = match (&types[..], function.has_base) {
-            ([Some(DataType::Record(base)), document], true) => (*base, document),
-            ([document], false) => (RowType::ANY, document),
-            _ => return Err(undefined(function.name, &types)),
-        };
-        let (Some(given), true) = (
-            arguments.pop(),
-            document.is_none_or(|of| of == function.takes),
-        ) else {
-            return Err(undefined(function.name, &types));
-        };
-        let of = match listed {
-            Some(_) if !base.is_anonymous() => {
-                let message = "a column definition list is redundant for a function returning a named composite type";
-                return Err(Failure::new(SqlState::SyntaxError, message));
-            }
-            Some(listed) => listed,
-            None if base != RowType::ANY => base,
-            None => {
-                let message = format!(
-                    "could not determine row type for result of {}",
-                    function.name
-                );
-                return Err(Failure::new(SqlState::FeatureNotSupported, message)
-                    .with_hint("Provide a non-null record argument, or call the function in the FROM clause using a column definition list."));
-            }
-        };
-        let row = DataType::Record(of);
-        self.pin_type(row);
-        let base = self.coerce(
-            arguments.pop().unwrap_or(Expr::Constant(Value::Null, row)),
-            row,
-        )?;
-        let given = self.coerce(given, function.takes)?;
-        let document = match given.data_type() {
-            JSON => given,
-            _ => Expr::Cast {
-                operand: Box::new(given),
-                to: JSON,
-                explicit: true,
-            },
-        };
-        let text = |text: &str| Expr::Constant(text.into(), DataType::Text(None));
-        let arguments = vec![
-            base,
-            document,
-            text(&self.style().name()),
-            text(function.name),
-        ];
-        let returns = if function.is_set {
-            DataType::Array(Element::Record(of))
-        } else {
-            row
-        };
-        Ok(call(&POPULATE, arguments, returns))
-    }
-
-    /// Binds a call of `json_populate_record` or a related function in `FROM`.
-    pub(super) fn populate_relation(
-        &mut self,
-        function: Populate<'_>,
-        arguments: Vec<Expr>,
-        alias: Option<&ast::TableAlias>,
-    ) -> Result<(Rel, NamedRelation)> {
-        let mut listed = Vec::new();
-        for column in alias.iter().flat_map(|alias| &alias.columns) {
-            if let Some(written) = &column.data_type {
-                let of = self
-                    .declared_type(written)?
-                    .without_domain("a column of a function's result")?;
-                listed.push((fold_case(&column.name), of));
-            }
-        }
-        let listed = (!listed.is_empty())
-            .then(|| RowType::anonymous(listed))
-            .transpose()?;
-        let is_named = matches!(arguments.first().and_then(type_of), Some(DataType::Record(of)) if !of.is_anonymous());
-        if listed.is_none() && !is_named {
-            let message = "a column definition list is required for functions returning \"record\"";
+/// Binds a call of `json_populate_record` or a related function, which returns a row or an array of rows. `listed` is
+/// the row type of the call's column definition list.
+pub(super) fn bind_call(
+    binder: &mut Binder<'_>,
+    function: Populate<'_>,
+    mut arguments: Vec<Expr>,
+    listed: Option<RowType>,
+) -> Result<Expr> {
+    let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
+    let (base, document) = match (&types[..], function.has_base) {
+        ([Some(DataType::Record(base)), document], true) => (*base, document),
+        ([document], false) => (RowType::ANY, document),
+        _ => return Err(undefined(function.name, &types)),
+    };
+    let (Some(given), true) = (
+        arguments.pop(),
+        document.is_none_or(|of| of == function.takes),
+    ) else {
+        return Err(undefined(function.name, &types));
+    };
+    let of = match listed {
+        Some(_) if !base.is_anonymous() => {
+            let message = "a column definition list is redundant for a function returning a named composite type";
             return Err(Failure::new(SqlState::SyntaxError, message));
         }
-        let (id, value) = (
-            self.column_id(),
-            self.populate(function, arguments, listed)?,
-        );
-        let row = value.data_type().element_or_self();
-        let rel = match function.is_set {
-            true => Rel::Expand {
-                input: Box::new(no_columns()),
-                calls: vec![(id, self.unnested(value)?.0)],
-            },
-            false => Rel::Values {
-                columns: vec![(id, row)],
-                rows: vec![vec![value]],
-            },
-        };
-        let (rel, columns) = self.spread_row(rel, Expr::column(id, row))?;
-        Ok((rel, named(function.name.to_owned(), columns, alias)?))
+        Some(listed) => listed,
+        None if base != RowType::ANY => base,
+        None => {
+            let message = format!(
+                "could not determine row type for result of {}",
+                function.name
+            );
+            return Err(Failure::new(SqlState::FeatureNotSupported, message)
+                    .with_hint("Provide a non-null record argument, or call the function in the FROM clause using a column definition list."));
+        }
+    };
+    let row = DataType::Record(of);
+    binder.pin_type(row);
+    let base = binder.coerce(
+        arguments.pop().unwrap_or(Expr::Constant(Value::Null, row)),
+        row,
+    )?;
+    let given = binder.coerce(given, function.takes)?;
+    let document = match given.data_type() {
+        JSON => given,
+        _ => Expr::Cast {
+            operand: Box::new(given),
+            to: JSON,
+            explicit: true,
+        },
+    };
+    let text = |text: &str| Expr::Constant(text.into(), DataType::Text(None));
+    let arguments = vec![
+        base,
+        document,
+        text(&style::current(binder).name()),
+        text(function.name),
+    ];
+    let returns = if function.is_set {
+        DataType::Array(Element::Record(of))
+    } else {
+        row
+    };
+    Ok(call(&POPULATE, arguments, returns))
+}
+
+/// Binds a call of `json_populate_record` or a related function in `FROM`.
+pub(super) fn relation(
+    binder: &mut Binder<'_>,
+    function: Populate<'_>,
+    arguments: Vec<Expr>,
+    alias: Option<&ast::TableAlias>,
+) -> Result<(Rel, NamedRelation)> {
+    let mut listed = Vec::new();
+    for column in alias.iter().flat_map(|alias| &alias.columns) {
+        if let Some(written) = &column.data_type {
+            let of = binder
+                .declared_type(written)?
+                .without_domain("a column of a function's result")?;
+            listed.push((fold_case(&column.name), of));
+        }
     }
+    let listed = (!listed.is_empty())
+        .then(|| RowType::anonymous(listed))
+        .transpose()?;
+    let is_named = matches!(arguments.first().and_then(type_of), Some(DataType::Record(of)) if !of.is_anonymous());
+    if listed.is_none() && !is_named {
+        let message = "a column definition list is required for functions returning \"record\"";
+        return Err(Failure::new(SqlState::SyntaxError, message));
+    }
+    let (id, value) = (
+        binder.column_id(),
+        bind_call(binder, function, arguments, listed)?,
+    );
+    let row = value.data_type().element_or_self();
+    let rel = match function.is_set {
+        true => Rel::Expand {
+            input: Box::new(no_columns()),
+            calls: vec![(id, binder.unnested(value)?.0)],
+        },
+        false => Rel::Values {
+            columns: vec![(id, row)],
+            rows: vec![vec![value]],
+        },
+    };
+    let (rel, columns) = binder.spread_row(rel, Expr::column(id, row))?;
+    Ok((rel, named(function.name.to_owned(), columns, alias)?))
 }

@@ -45,73 +45,69 @@ pub(super) fn not_boolean() -> Failure {
     )
 }
 
-impl Binder<'_> {
-    /// Returns the elements of a one-dimensional `ARRAY[…]` constructor. Returns `None` for a nested array or any other
-    /// expression.
-    pub(super) fn written_scalars<'e>(&self, e: &'e ast::Expr) -> Option<Cow<'e, [ast::Expr]>> {
-        let inner = match e {
-            ast::Expr::Cast { expr, .. } => expr,
-            other => other,
-        };
-        let is_nested = array::items_of(inner)?
-            .iter()
-            .any(|item| array::items_of(item).is_some());
-        array::written_elements(e).filter(|_| !is_nested)
-    }
+/// Returns the elements of a one-dimensional `ARRAY[…]` constructor. Returns `None` for a nested array or any other
+/// expression.
+pub(super) fn written_scalars<'e>(e: &'e ast::Expr) -> Option<Cow<'e, [ast::Expr]>> {
+    let inner = match e {
+        ast::Expr::Cast { expr, .. } => expr,
+        other => other,
+    };
+    let is_nested = array::items_of(inner)?
+        .iter()
+        .any(|item| array::items_of(item).is_some());
+    array::written_elements(e).filter(|_| !is_nested)
+}
 
-    /// `left op ANY (right)` or `ALL`, where `right` is an array.
-    pub(super) fn over_elements(
-        &mut self,
-        left: &ast::Expr,
-        op: &BinaryOperator,
-        right: &ast::Expr,
-        any: bool,
-    ) -> Result<Expr> {
-        let (left, (right, _)) = (self.expr(left)?, self.array_operand(right)?);
-        let element = match (type_of(&right), type_of(&left)) {
-            (Some(DataType::Array(element)), _) => plain(element.into()),
-            (None, own) => own.map_or(DataType::Text(None), plain),
-            (Some(_), _) => {
-                let message = "op ANY/ALL (array) requires array on right side";
-                return Err(Failure::new(SqlState::WrongObjectType, message));
-            }
-        };
-        // The operator is bound for one element, to learn the types that it takes.
-        let (symbol, element) = (symbol(op)?, Expr::Shared(element));
-        let (symbol, is_negated) = without_negation(&symbol);
-        let test = match comparison(op) {
-            Some(op) => self.compare(op, left, element)?,
-            None => self.call(symbol, vec![left, element], Span::empty())?,
-        };
-        let (name, [left, element]) = match test {
-            test if test.data_type() != DataType::Bool => return Err(not_boolean()),
-            Expr::Compare(op, left, element) => (op.symbol(), [*left, *element]),
-            Expr::Call {
-                function,
-                arguments,
-                ..
-            } if function.volatility == Volatility::Immutable
-                && let Ok(both) = <[Expr; 2]>::try_from(arguments.clone()) =>
-            {
-                (function.name, both)
-            }
-            _ => return Err(Failure::unsupported(format!("{op} over an array"))),
-        };
-        let to = plain(element.data_type());
-        if !matches!(element, Expr::Shared(_) | Expr::Cast { .. })
-            || matches!(to, DataType::Array(_))
-        {
-            return Err(Failure::unsupported(format!(
-                "{op} over an array of this type"
-            )));
+/// `left op ANY (right)` or `ALL`, where `right` is an array.
+pub(super) fn over_elements(
+    binder: &mut Binder<'_>,
+    left: &ast::Expr,
+    op: &BinaryOperator,
+    right: &ast::Expr,
+    any: bool,
+) -> Result<Expr> {
+    let (left, (right, _)) = (binder.expr(left)?, binder.array_operand(right)?);
+    let element = match (type_of(&right), type_of(&left)) {
+        (Some(DataType::Array(element)), _) => plain(element.into()),
+        (None, own) => own.map_or(DataType::Text(None), plain),
+        (Some(_), _) => {
+            let message = "op ANY/ALL (array) requires array on right side";
+            return Err(Failure::new(SqlState::WrongObjectType, message));
         }
-        let arguments = vec![
-            left,
-            self.coerce(right, array_type(to)?)?,
-            Expr::Constant(Value::from(name), DataType::Text(None)),
-            Expr::bool(is_negated),
-            Expr::bool(any),
-        ];
-        Ok(call(&QUANTIFIED, arguments, DataType::Bool))
+    };
+    // The operator is bound for one element, to learn the types that it takes.
+    let (symbol, element) = (symbol(op)?, Expr::Shared(element));
+    let (symbol, is_negated) = without_negation(&symbol);
+    let test = match comparison(op) {
+        Some(op) => binder.compare(op, left, element)?,
+        None => binder.call(symbol, vec![left, element], Span::empty())?,
+    };
+    let (name, [left, element]) = match test {
+        test if test.data_type() != DataType::Bool => return Err(not_boolean()),
+        Expr::Compare(op, left, element) => (op.symbol(), [*left, *element]),
+        Expr::Call {
+            function,
+            arguments,
+            ..
+        } if function.volatility == Volatility::Immutable
+            && let Ok(both) = <[Expr; 2]>::try_from(arguments.clone()) =>
+        {
+            (function.name, both)
+        }
+        _ => return Err(Failure::unsupported(format!("{op} over an array"))),
+    };
+    let to = plain(element.data_type());
+    if !matches!(element, Expr::Shared(_) | Expr::Cast { .. }) || matches!(to, DataType::Array(_)) {
+        return Err(Failure::unsupported(format!(
+            "{op} over an array of this type"
+        )));
     }
+    let arguments = vec![
+        left,
+        binder.coerce(right, array_type(to)?)?,
+        Expr::Constant(Value::from(name), DataType::Text(None)),
+        Expr::bool(is_negated),
+        Expr::bool(any),
+    ];
+    Ok(call(&QUANTIFIED, arguments, DataType::Bool))
 }

@@ -21,7 +21,7 @@ use sqlparser::tokenizer::Span;
 
 use super::name::{NamedRelation, Scope, fold_case};
 use super::row::row_of;
-use super::{Binder, type_of};
+use super::{Binder, document, registry, resolution, resolve, type_of, variable};
 
 /// The binder's state for row values, user-defined types and collations.
 #[derive(Default)]
@@ -167,7 +167,7 @@ impl Binder<'_> {
             .relation_in_scope(None, &name)
             .is_some_and(|found| !found.scalar);
         let parts = [name];
-        is_relation && !self.has_column(&parts) && !self.is_variable(&parts)
+        is_relation && !self.has_column(&parts) && !variable::is_variable(&self.statement, &parts)
     }
 
     /// Binds a row constructor and returns its fields. Literals among them stay untyped.
@@ -197,7 +197,10 @@ impl Binder<'_> {
         for (e, field) in given.into_iter().zip(fields.iter()) {
             let fits = match type_of(&e) {
                 Some(_) if explicit => self.check_cast(&e, field.data_type, Span::empty()).is_ok(),
-                Some(of) => self.is_field(&e) || casts_on_assignment(of, field.data_type),
+                Some(of) => {
+                    document::is_field(&self.statement, &e)
+                        || casts_on_assignment(of, field.data_type)
+                }
                 None => true,
             };
             if !fits {
@@ -240,7 +243,7 @@ impl Binder<'_> {
                 self.statement.rows.open_parameters.insert(index);
             }
             let bound = self.resolve_unknown(bound)?;
-            fields.push(self.as_name(bound)?);
+            fields.push(registry::as_name(self, bound)?);
         }
         let named = fields.into_iter().zip(1..);
         self.anonymous_row(named.map(|(e, number)| (format!("f{number}"), e)).collect())
@@ -253,7 +256,7 @@ impl Binder<'_> {
     ) -> Result<Option<Vec<(String, Expr)>>> {
         if let ast::Expr::QualifiedWildcard(name, _) = item
             && let (label, name, _) = schema_and_name(name)?
-            && let Some(fields) = self.variable_fields(label.as_deref(), &name)?
+            && let Some(fields) = variable::fields_of(self, label.as_deref(), &name)?
         {
             return Ok(Some(fields));
         }
@@ -455,8 +458,8 @@ impl Binder<'_> {
         }
         self.count_expressions(relation.columns.len())?;
         self.statement.permissions.names_all(&relation.columns);
-        self.record_star(&relation.columns);
-        self.note_whole_row(written, &relation);
+        resolution::record_star(self, &relation.columns);
+        resolve::note_whole_row(&mut self.definition, written, &relation);
         let columns = relation.columns.iter();
         let fields: Vec<_> = columns
             .map(|c| (c.name.clone(), self.value_of(c, depth > 0)))

@@ -12,10 +12,14 @@ use nodedb_types::schema::IndexState;
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 use sqlparser::ast;
 
-use super::Binder;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, fold_case};
 use super::permit::Relation;
+use super::routine::statement;
+use super::{
+    Binder, collation, define, history, lock, partition, policy, resolve, system_column, variable,
+    view,
+};
 use crate::catalog_tables;
 
 impl Binder<'_> {
@@ -46,7 +50,7 @@ impl Binder<'_> {
             return self.cte(at, alias);
         }
         if schema.is_none()
-            && let Some(found) = self.transition_table(&table, alias)?
+            && let Some(found) = variable::transition_table(self, &table, alias)?
         {
             return Ok(found);
         }
@@ -59,40 +63,40 @@ impl Binder<'_> {
         }
         if let Some(collection) = self.context.catalog.collection(&relation) {
             self.check_populated(&collection)?;
-            if let Some(versions) = self.implied_versions(&collection)? {
-                return self.history_of(&collection, (name, alias), &versions);
+            if let Some(versions) = history::implied_versions(self, &collection)? {
+                return history::history_of(self, &collection, (name, alias), &versions);
             }
             let (mut rel, mut relation) = self.collection(collection.clone(), alias)?;
             if let Rel::Scan(scan) = &mut rel {
-                self.add_partitions(scan, &mut relation, is_only)?;
+                partition::add_partitions(self, scan, &mut relation, is_only)?;
             }
-            self.note_relation((name, alias), &collection.name, &mut relation)?;
+            resolve::note_relation(self, (name, alias), &collection.name, &mut relation)?;
             if let Some(scan) = &relation.scan {
                 self.reads(Relation::Table(collection), &scan.columns, false);
             }
-            let rel = self.seen(rel, PolicyCommand::Select)?;
+            let rel = policy::seen(self, rel, PolicyCommand::Select)?;
             if let Some(scan) = relation
                 .scan
                 .as_ref()
                 .filter(|_| self.statement.effects.locks_rows)
             {
-                self.note_lockable_table(scan)?;
+                lock::note_lockable_table(self, scan)?;
             }
             return Ok((rel, relation));
         }
         if let Some(view) = self.context.catalog.view(&relation) {
-            let (mut rel, mut relation) = self.view(&view, alias)?;
+            let (mut rel, mut relation) = view::bind(self, &view, alias)?;
             if self.statement.effects.locks_rows {
-                self.note_lockable_view(&view, &mut rel);
+                lock::note_lockable_view(self, &view, &mut rel);
             }
-            self.note_relation((name, alias), &view.name, &mut relation)?;
+            resolve::note_relation(self, (name, alias), &view.name, &mut relation)?;
             let columns: Vec<ColumnId> = relation.columns.iter().map(|c| c.id).collect();
             self.reads(Relation::View(view), &columns, false);
             return Ok((rel, relation));
         }
         if let Some(rows) = catalog_tables::sequence_table(&relation, &self.context.catalog) {
             self.may_read_sequence(&relation)?;
-            self.depend_on(relation.clone());
+            view::depend_on(&mut self.source, relation.clone());
             return self.read_named(&relation, rows, (name, alias));
         }
         match alias.filter(|_| schema.is_none() && ["stream", "topic"].contains(&&*table)) {
@@ -113,7 +117,7 @@ impl Binder<'_> {
         if schema == PG_CATALOG
             && let Some(found) = catalog.system_table(name)
         {
-            return self.system_table(found, alias).map(Some);
+            return policy::system_table(self, found, alias).map(Some);
         }
         let found = match catalog.virtual_table(schema, name) {
             None => catalog_tables::table(schema, name, &**catalog, || self.context.snapshot())?,
@@ -142,7 +146,7 @@ impl Binder<'_> {
         let (rel, mut relation) = self.read_virtual(found, name.to_string(), alias)?;
         // Stored definitions find `pg_catalog` first.
         if name.schema() != PG_CATALOG {
-            self.note_relation((written, alias), name, &mut relation)?;
+            resolve::note_relation(self, (written, alias), name, &mut relation)?;
         }
         Ok((rel, relation))
     }
@@ -187,7 +191,7 @@ impl Binder<'_> {
     ) -> Result<(Rel, NamedRelation)> {
         let name =
             ast::ObjectName::from(vec![ast::Ident::new(PG_CATALOG), ast::Ident::new(function)]);
-        let found = self.routine_relation(&name, arguments, false, alias)?;
+        let found = statement::routine_relation(self, &name, arguments, false, alias)?;
         found.ok_or_else(|| Failure::internal("a built-in function is missing"))
     }
 
@@ -250,7 +254,10 @@ impl Binder<'_> {
         let mut relation = named(name, columns, alias)?;
         relation.schema = schema.filter(|_| alias.is_none());
         if let Some(oid) = oid {
-            let column = self.new_system_column(super::system_column::TABLEOID);
+            let column = system_column::new_system_column(
+                &mut self.statement,
+                super::system_column::TABLEOID,
+            );
             let value = self.call(
                 "oid",
                 vec![Expr::Constant(oid.into(), nodedb_types::DataType::Int8)],
@@ -347,7 +354,7 @@ impl Binder<'_> {
                 .columns
                 .catalog_types
                 .extend(c.shown_as.map(|shown| (id, shown)));
-            self.declare_collation(id, c.collation.as_ref());
+            collation::declare(&mut self.statement, id, c.collation.as_ref());
             NamedColumn {
                 name: c.name.clone(),
                 id,
@@ -386,7 +393,7 @@ impl Binder<'_> {
             partitions: None,
             collection: collection.clone(),
         };
-        let width = self.width_in_view(&collection.name, columns.len());
+        let width = view::width_in_view(&mut self.source, &collection.name, columns.len());
         let shown = collection.shown().filter(|(at, _)| *at < width);
         let shown = shown.map(|(at, _)| columns[at].clone());
         let mut relation = named(collection.name.to_string(), shown.collect(), alias)?;
@@ -394,7 +401,7 @@ impl Binder<'_> {
         relation.document = collection.document().map(|at| columns[at].id);
         // Names in index expressions are not part of the text that is bound.
         let resolutions = self.definition.take_resolutions();
-        scan.computed = self.computed_of(&collection, &columns)?;
+        scan.computed = define::computed_of(self, &collection, &columns)?;
         self.definition.restore_resolutions(resolutions);
         relation.scan = Some(Arc::new(scan.clone()));
         Ok((Rel::Scan(scan), relation))

@@ -11,8 +11,9 @@ use nodedb_types::access::Condition;
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, DataType, RelationName, Result};
 
-use super::Binder;
 use super::name::{NamedColumn, Scope};
+use super::state::OptionalDefinition;
+use super::{Binder, define, policy, view};
 use crate::context::BindContext;
 
 /// What one name in a view or row policy resolves to. Resolutions from before and after a schema change are equal if the
@@ -49,8 +50,8 @@ pub struct Origin {
 
 /// Returns what each name in a view's query resolves to, in binding order. Fails if the query no longer binds.
 pub fn view_resolutions(view: &Arc<View>, context: &BindContext<'_>) -> Result<Vec<Resolution>> {
-    let mut binder = Binder::recording(context);
-    binder.query_of_view(view)?;
+    let mut binder = recording(context);
+    view::query_of_view(&mut binder, view)?;
     Ok(binder.definition.take_resolutions().unwrap_or_default())
 }
 
@@ -61,9 +62,9 @@ pub fn policy_resolutions(
     condition: &Condition,
     context: &BindContext<'_>,
 ) -> Result<Vec<Resolution>> {
-    let mut binder = Binder::recording(context);
-    let (scan, _) = binder.scan_of(table)?;
-    binder.policy(table, &scan.columns, condition)?;
+    let mut binder = recording(context);
+    let (scan, _) = define::scan_of(&mut binder, table)?;
+    policy::stored_policy(&mut binder, table, &scan.columns, condition)?;
     Ok(binder.definition.take_resolutions().unwrap_or_default())
 }
 
@@ -88,46 +89,49 @@ pub fn is_policy_shadowed(
     resolve(condition) != resolve(&Condition::of(&condition.text))
 }
 
-impl<'a> Binder<'a> {
-    pub(super) fn recording(context: &'a BindContext<'a>) -> Binder<'a> {
-        let mut binder = Binder::new(context, &[]);
-        // The conditions that policies and expiry add to a scan are not part of the text.
-        binder.definition.begin().is_view = true;
-        binder.definition.begin().resolutions = Some(Vec::new());
-        binder
-    }
+pub(super) fn recording<'a>(context: &'a BindContext<'a>) -> Binder<'a> {
+    let mut binder = Binder::new(context, &[]);
+    // The conditions that policies and expiry add to a scan are not part of the text.
+    binder.definition.begin().is_view = true;
+    binder.definition.begin().resolutions = Some(Vec::new());
+    binder
+}
 
-    /// Records that a name resolved to `column`, `depth` query levels up. `field` is the first path step if the name refers
-    /// to a field inside the column.
-    pub(super) fn record_column(&mut self, depth: usize, column: ColumnId, field: Option<&String>) {
-        if let Some(resolutions) = self.definition.resolutions_mut() {
-            let scope = &self.levels.scopes[self.levels.scopes.len() - 1 - depth];
-            resolutions.push(resolution(scope, depth, column, field));
-        }
+/// Records that a name resolved to `column`, `depth` query levels up. `field` is the first path step if the name refers
+/// to a field inside the column.
+pub(super) fn record_column(
+    binder: &mut Binder<'_>,
+    depth: usize,
+    column: ColumnId,
+    field: Option<&String>,
+) {
+    if let Some(resolutions) = binder.definition.resolutions_mut() {
+        let scope = &binder.levels.scopes[binder.levels.scopes.len() - 1 - depth];
+        resolutions.push(resolution(scope, depth, column, field));
     }
+}
 
-    /// Records the columns of a `*` as if they were named one by one.
-    pub(super) fn record_star(&mut self, columns: &[NamedColumn]) {
-        if self.definition.resolutions_mut().is_none() {
-            return;
-        }
-        for column in columns {
-            let has_it = |scope: &Scope| {
-                let own = scope
-                    .relations
-                    .iter()
-                    .flat_map(|relation| &relation.columns);
-                own.chain(scope.merged_columns()).any(|c| c.id == column.id)
-            };
-            let depth = self.levels.scopes.iter().rev().position(has_it);
-            self.record_column(depth.unwrap_or(0), column.id, None);
-        }
+/// Records the columns of a `*` as if they were named one by one.
+pub(super) fn record_star(binder: &mut Binder<'_>, columns: &[NamedColumn]) {
+    if binder.definition.resolutions_mut().is_none() {
+        return;
     }
+    for column in columns {
+        let has_it = |scope: &Scope| {
+            let own = scope
+                .relations
+                .iter()
+                .flat_map(|relation| &relation.columns);
+            own.chain(scope.merged_columns()).any(|c| c.id == column.id)
+        };
+        let depth = binder.levels.scopes.iter().rev().position(has_it);
+        record_column(binder, depth.unwrap_or(0), column.id, None);
+    }
+}
 
-    pub(super) fn record_join(&mut self, columns: usize) {
-        if let Some(resolutions) = self.definition.resolutions_mut() {
-            resolutions.push(Resolution::Join(columns));
-        }
+pub(super) fn record_join(definition: &mut OptionalDefinition, columns: usize) {
+    if let Some(resolutions) = definition.resolutions_mut() {
+        resolutions.push(Resolution::Join(columns));
     }
 }
 

@@ -30,9 +30,10 @@ use nodedb_types::{Collection, RelationName, Result};
 use sqlparser::ast::{self, Expr, Ident, SelectItem, Spanned};
 use sqlparser::tokenizer::{Location, Span};
 
-use super::Binder;
 use super::name::{NamedColumn, NamedRelation, Scope, fold_case};
 use super::select::output_name;
+use super::state::OptionalDefinition;
+use super::{Binder, catalog, define, policy, variable};
 use crate::ObjectLiteral;
 use crate::catalog_tables::is_system_relation;
 use crate::context::BindContext;
@@ -230,11 +231,11 @@ pub fn renamed_condition(
 ) -> Result<Condition> {
     let written = parse::expression(&condition.text)?;
     let edits = follow(rename, Some(2), context, |binder| {
-        let (scan, _) = binder.scan_of(table)?;
+        let (scan, _) = define::scan_of(binder, table)?;
         binder.definition.begin().is_view = true;
         binder.source.path = Arc::default();
         binder.source.policy_reads = Some(condition.reads.clone());
-        binder.new_policy(table, &scan.columns, &written).map(drop)
+        policy::new_policy(binder, table, &scan.columns, &written).map(drop)
     })?;
     Ok(Condition {
         text: edits.text(&written),
@@ -252,9 +253,9 @@ pub fn renamed_expression(
 ) -> Result<String> {
     let written = parse::expression(text)?;
     let edits = follow(rename, None, context, |binder| {
-        let (scan, mut relation) = binder.scan_of(table)?;
-        relation.renamed = binder.renamed_own(table, &scan.columns);
-        binder.over_tree(table, &relation, &written).map(drop)
+        let (scan, mut relation) = define::scan_of(binder, table)?;
+        relation.renamed = renamed_own(&binder.definition, table, &scan.columns);
+        define::over_tree(binder, table, &relation, &written).map(drop)
     })?;
     Ok(edits.text(&written))
 }
@@ -291,298 +292,321 @@ fn renamed_reads(reads: &[(RelationName, usize)], rename: &Rename) -> Vec<(Relat
     reads.iter().map(renamed).collect()
 }
 
-impl Binder<'_> {
-    /// Runs `bind` without recording name resolutions. Use it for text that is not part of the definition being resolved.
-    pub(super) fn unresolved<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
-        let resolver = self.definition.take_resolver();
-        let bound = self.without_variables(bind);
-        self.definition.restore_resolver(resolver);
-        bound
-    }
+/// Runs `bind` without recording name resolutions. Use it for text that is not part of the definition being resolved.
+pub(super) fn unresolved<'a, T>(
+    binder: &mut Binder<'a>,
+    bind: impl FnOnce(&mut Binder<'a>) -> T,
+) -> T {
+    let resolver = binder.definition.take_resolver();
+    let bound = variable::without_variables(binder, bind);
+    binder.definition.restore_resolver(resolver);
+    bound
+}
 
-    /// Returns how the current rename affects the table that a definition belongs to. `columns` are the column ids of the
-    /// table's scan.
-    pub(super) fn renamed_own(&self, table: &Collection, columns: &[ColumnId]) -> Renamed {
-        let rename = self
-            .definition
-            .resolver()
-            .and_then(|resolver| resolver.rename.as_ref());
-        let rename = rename.filter(|rename| rename.table == table.name);
-        rename.map_or(Renamed::default(), |rename| Renamed {
-            column: rename.column.map(|at| columns[at]),
-            table: rename.column.is_none().then_some(RenamedTable::Own),
-        })
-    }
+/// Returns how the current rename affects the table that a definition belongs to. `columns` are the column ids of the
+/// table's scan.
+pub(super) fn renamed_own(
+    definition: &OptionalDefinition,
+    table: &Collection,
+    columns: &[ColumnId],
+) -> Renamed {
+    let rename = definition
+        .resolver()
+        .and_then(|resolver| resolver.rename.as_ref());
+    let rename = rename.filter(|rename| rename.table == table.name);
+    rename.map_or(Renamed::default(), |rename| Renamed {
+        column: rename.column.map(|at| columns[at]),
+        table: rename.column.is_none().then_some(RenamedTable::Own),
+    })
+}
 
-    /// Records that the name `written` in `FROM` resolves to the table or view `name`. `relation` is the bound `FROM` item.
-    pub(super) fn note_relation(
-        &mut self,
-        (written, alias): (&ast::ObjectName, Option<&ast::TableAlias>),
-        name: &RelationName,
-        relation: &mut NamedRelation,
-    ) -> Result<()> {
-        let (Some(resolver), parts) = (self.definition.resolver_mut(), name_parts(written)?) else {
-            return Ok(());
-        };
-        let Some(at) = parts.last().map(|last| last.span.start) else {
-            return Ok(());
-        };
-        let rename = resolver
-            .rename
-            .as_ref()
-            .filter(|rename| rename.table == *name);
-        let new = rename.filter(|rename| rename.column.is_none());
-        let own = new.map_or(&**name, |rename| &*rename.to);
-        // A new name could be that of a WITH query, or of a table of the system.
-        let is_taken = own.starts_with("pg_")
-            || is_system_relation(PG_CATALOG, own)
-            || self.levels.ctes.iter().any(|cte| cte.name == own);
-        let moved = new.and_then(|rename| rename.schema.as_deref());
-        let schema = moved.unwrap_or(name.schema());
-        let is_needed = schema != PUBLIC || is_taken || resolver.qualifies_public;
-        if let (Some(schema), [.., written, _]) = (moved, &parts[..]) {
-            resolver
-                .edits
-                .names
-                .insert(written.span.start, vec![ident(schema)]);
-        }
-        let schema = (parts.len() == 1 && is_needed).then(|| ident(schema));
+/// Records that the name `written` in `FROM` resolves to the table or view `name`. `relation` is the bound `FROM` item.
+pub(super) fn note_relation(
+    binder: &mut Binder<'_>,
+    (written, alias): (&ast::ObjectName, Option<&ast::TableAlias>),
+    name: &RelationName,
+    relation: &mut NamedRelation,
+) -> Result<()> {
+    let (Some(resolver), parts) = (binder.definition.resolver_mut(), name_parts(written)?) else {
+        return Ok(());
+    };
+    let Some(at) = parts.last().map(|last| last.span.start) else {
+        return Ok(());
+    };
+    let rename = resolver
+        .rename
+        .as_ref()
+        .filter(|rename| rename.table == *name);
+    let new = rename.filter(|rename| rename.column.is_none());
+    let own = new.map_or(&**name, |rename| &*rename.to);
+    // A new name could be that of a WITH query, or of a table of the system.
+    let is_taken = own.starts_with("pg_")
+        || is_system_relation(PG_CATALOG, own)
+        || binder.levels.ctes.iter().any(|cte| cte.name == own);
+    let moved = new.and_then(|rename| rename.schema.as_deref());
+    let schema = moved.unwrap_or(name.schema());
+    let is_needed = schema != PUBLIC || is_taken || resolver.qualifies_public;
+    if let (Some(schema), [.., written, _]) = (moved, &parts[..]) {
         resolver
             .edits
             .names
-            .insert(at, schema.into_iter().chain([ident(own)]).collect());
-        let mut kept = alias.cloned().unwrap_or_else(|| ast::TableAlias {
-            explicit: true,
-            name: ident(name),
-            columns: Vec::new(),
-            at: None,
-        });
-        if new.is_some() {
+            .insert(written.span.start, vec![ident(schema)]);
+    }
+    let schema = (parts.len() == 1 && is_needed).then(|| ident(schema));
+    resolver
+        .edits
+        .names
+        .insert(at, schema.into_iter().chain([ident(own)]).collect());
+    let mut kept = alias.cloned().unwrap_or_else(|| ast::TableAlias {
+        explicit: true,
+        name: ident(name),
+        columns: Vec::new(),
+        at: None,
+    });
+    if new.is_some() {
+        relation.renamed.table = Some(RenamedTable::Aliased);
+        let is_needed = fold_case(&kept.name) != own || !kept.columns.is_empty();
+        resolver.edits.aliases.insert(at, is_needed.then_some(kept));
+        return Ok(());
+    }
+    let column = rename.and_then(|rename| match &relation.scan {
+        Some(scan) => Some(scan.columns[rename.column?]),
+        None => Some(relation.columns.get(rename.column?)?.id),
+    });
+    let position = relation.columns.iter().position(|c| Some(c.id) == column);
+    match position.filter(|position| *position >= kept.columns.len()) {
+        Some(position) if resolver.keeps_name => {
+            let names = relation.columns[..=position].iter().map(|c| ident(&c.name));
+            let names = names.map(|name| ast::TableAliasColumnDef {
+                name,
+                data_type: None,
+            });
+            kept.columns = names.collect();
             relation.renamed.table = Some(RenamedTable::Aliased);
-            let is_needed = fold_case(&kept.name) != own || !kept.columns.is_empty();
-            resolver.edits.aliases.insert(at, is_needed.then_some(kept));
-            return Ok(());
+            resolver.edits.aliases.insert(at, Some(kept));
         }
-        let column = rename.and_then(|rename| match &relation.scan {
-            Some(scan) => Some(scan.columns[rename.column?]),
-            None => Some(relation.columns.get(rename.column?)?.id),
-        });
-        let position = relation.columns.iter().position(|c| Some(c.id) == column);
-        match position.filter(|position| *position >= kept.columns.len()) {
-            Some(position) if resolver.keeps_name => {
-                let names = relation.columns[..=position].iter().map(|c| ident(&c.name));
-                let names = names.map(|name| ast::TableAliasColumnDef {
-                    name,
-                    data_type: None,
-                });
-                kept.columns = names.collect();
-                relation.renamed.table = Some(RenamedTable::Aliased);
-                resolver.edits.aliases.insert(at, Some(kept));
-            }
-            Some(_) => relation.renamed.column = column,
-            None => {}
-        }
-        Ok(())
+        Some(_) => relation.renamed.column = column,
+        None => {}
     }
+    Ok(())
+}
 
-    /// Records that a string literal names an object, as in `'t'::regtype` or `nextval('s')`. Does nothing if `written` is
-    /// not a string literal.
-    pub(super) fn note_object_literal(&mut self, registry: Registry, written: &Expr) {
-        let Expr::Value(value) = written else {
-            return;
-        };
-        let text = value.value.clone().into_string();
-        let stored = text.and_then(|text| self.stored_spelling(ObjectLiteral { registry, text }));
-        if let (Some(stored), Some(resolver)) = (stored, self.definition.resolver_mut()) {
-            resolver.edits.operands.insert(value.span.start, stored);
-        }
+/// Records that a string literal names an object, as in `'t'::regtype` or `nextval('s')`. Does nothing if `written` is
+/// not a string literal.
+pub(super) fn note_object_literal(binder: &mut Binder<'_>, registry: Registry, written: &Expr) {
+    let Expr::Value(value) = written else {
+        return;
+    };
+    let text = value.value.clone().into_string();
+    let stored = text.and_then(|text| stored_spelling(binder, ObjectLiteral { registry, text }));
+    if let (Some(stored), Some(resolver)) = (stored, binder.definition.resolver_mut()) {
+        resolver.edits.operands.insert(value.span.start, stored);
     }
+}
 
-    /// Records that a string literal without a cast names an object, so that it is stored with the cast. `position` is 0 if
-    /// it is unknown. Returns false if the literal cannot be rewritten.
-    pub(super) fn note_inferred_cast(
-        &mut self,
-        registry: Registry,
-        text: &str,
-        position: u32,
-    ) -> Result<bool> {
-        let literal = ObjectLiteral {
-            registry,
-            text: text.to_owned(),
-        };
-        let stored = self.stored_spelling(literal);
-        let cast = ObjectLiteral::cast(&stored.unwrap_or_else(|| string(text)), registry)?;
-        let resolver = self.definition.resolver_mut();
-        Ok(resolver.is_some_and(|resolver| resolver.replace_literal(text, position, cast)))
-    }
+/// Records that a string literal without a cast names an object, so that it is stored with the cast. `position` is 0 if
+/// it is unknown. Returns false if the literal cannot be rewritten.
+pub(super) fn note_inferred_cast(
+    binder: &mut Binder<'_>,
+    registry: Registry,
+    text: &str,
+    position: u32,
+) -> Result<bool> {
+    let literal = ObjectLiteral {
+        registry,
+        text: text.to_owned(),
+    };
+    let stored = stored_spelling(binder, literal);
+    let cast = ObjectLiteral::cast(&stored.unwrap_or_else(|| string(text)), registry)?;
+    let resolver = binder.definition.resolver_mut();
+    Ok(resolver.is_some_and(|resolver| resolver.replace_literal(text, position, cast)))
+}
 
-    /// The string that the definition being resolved stores for a literal, if that differs from what was written. It has
-    /// the object's schema where necessary, and follows the rename of a relation.
-    fn stored_spelling(&self, literal: ObjectLiteral) -> Option<Expr> {
-        let resolver = self.definition.resolver()?;
-        if literal.registry != Registry::Relation {
-            let stored_path = match resolver.qualifies_public {
-                true => Arc::new(SearchPath::of(Vec::new())),
-                false => Arc::default(),
-            };
-            return literal.respelled(&self.context.snapshot(), &self.source.path, &stored_path);
-        }
-        let name = self.named_relation(&literal.text, 0).ok()?.1?;
-        let is_renamed = |rename: &&Rename| rename.table == name && rename.column.is_none();
-        let name = match resolver.rename.as_ref().filter(is_renamed) {
-            Some(rename) => rename.relation(),
-            None if resolver.qualifies_public => name,
-            None => return None,
+/// The string that the definition being resolved stores for a literal, if that differs from what was written. It has
+/// the object's schema where necessary, and follows the rename of a relation.
+fn stored_spelling(binder: &Binder<'_>, literal: ObjectLiteral) -> Option<Expr> {
+    let resolver = binder.definition.resolver()?;
+    if literal.registry != Registry::Relation {
+        let stored_path = match resolver.qualifies_public {
+            true => Arc::new(SearchPath::of(Vec::new())),
+            false => Arc::default(),
         };
-        Some(string(&qualified(&name)))
-    }
-
-    /// Records that the dotted name `parts` resolves to `column` or to a field inside it. `qualifiers` is the number of
-    /// leading parts that name the relation, and `depth` is the number of scopes up to that relation.
-    pub(super) fn note_column(
-        &mut self,
-        parts: &[Ident],
-        qualifiers: usize,
-        depth: usize,
-        column: ColumnId,
-    ) {
-        let (Some(resolver), Some(written)) =
-            (self.definition.resolver_mut(), parts.get(qualifiers))
-        else {
-            return;
-        };
-        let (name, given) = (fold_case(written), qualifiers.checked_sub(1));
-        let has_it = |r: &&NamedRelation| {
-            given.is_none_or(|at| r.name == fold_case(&parts[at]))
-                && (r.document == Some(column)
-                    || r.columns.iter().any(|c| c.id == column && c.name == name))
-        };
-        let scope = &self.levels.scopes[self.levels.scopes.len() - 1 - depth];
-        let Some(relation) = scope.relations.iter().find(has_it) else {
-            return;
-        };
-        let is_qualified = resolver
-            .qualifies_from
-            .is_some_and(|from| self.levels.scopes.len() >= from);
-        let mut new = match given {
-            None if is_qualified => resolver
-                .qualifier(relation, &self.levels.scopes, depth)
-                .unwrap_or_default(),
-            _ => Vec::new(),
-        };
-        new.push(
-            resolver
-                .new_name(relation, column)
-                .unwrap_or_else(|| written.clone()),
+        return literal.respelled(
+            &binder.context.snapshot(),
+            &binder.source.path,
+            &stored_path,
         );
-        let names = &mut resolver.edits.names;
-        names.insert(written.span.start, new);
-        match (relation.renamed.table, &resolver.rename, given) {
-            (Some(RenamedTable::Own), Some(rename), Some(at)) => {
-                if let (Some(schema), 1..) = (&rename.schema, at) {
-                    names.insert(parts[at - 1].span.start, vec![ident(schema)]);
-                }
-                names.insert(parts[at].span.start, vec![ident(&rename.to)]);
-            }
-            (Some(RenamedTable::Aliased), _, Some(1)) => {
-                names.insert(parts[0].span.start, Vec::new());
-            }
-            _ => {}
-        }
     }
+    let name = catalog::named_relation(binder, &literal.text, 0).ok()?.1?;
+    let is_renamed = |rename: &&Rename| rename.table == name && rename.column.is_none();
+    let name = match resolver.rename.as_ref().filter(is_renamed) {
+        Some(rename) => rename.relation(),
+        None if resolver.qualifies_public => name,
+        None => return None,
+    };
+    Some(string(&qualified(&name)))
+}
 
-    /// Notes that a name means the whole row of a relation.
-    pub(super) fn note_whole_row(&mut self, written: &Ident, relation: &NamedRelation) {
-        if let Some(resolver) = self.definition.resolver_mut()
-            && let (Some(RenamedTable::Own), Some(rename)) =
-                (relation.renamed.table, &resolver.rename)
-        {
-            let name = vec![ident(&rename.to)];
-            resolver.edits.names.insert(written.span.start, name);
-        }
-    }
-
-    /// Records the columns that a `*` expands to. `of` is the relation `t` in `t.*`.
-    pub(super) fn note_star(
-        &mut self,
-        star: Span,
-        of: Option<&NamedRelation>,
-        columns: &[NamedColumn],
-    ) {
-        let (Some(resolver), Some(scope)) =
-            (self.definition.resolver_mut(), self.levels.scopes.last())
-        else {
-            return;
-        };
-        let item = |column: &NamedColumn| {
-            let has_it = |r: &&NamedRelation| {
-                r.columns
-                    .iter()
-                    .any(|c| c.id == column.id && c.name == column.name)
-            };
-            let relation = of.or_else(|| scope.relations.iter().find(has_it));
-            let qualifier = relation.and_then(|r| resolver.qualifier(r, &self.levels.scopes, 0));
-            let mut parts = qualifier.unwrap_or_default();
-            let new = relation.and_then(|relation| resolver.new_name(relation, column.id));
-            let alias = new.is_some().then(|| ident(&column.name));
-            parts.push(new.unwrap_or_else(|| ident(&column.name)));
-            let expr = Expr::CompoundIdentifier(parts);
-            match alias {
-                Some(alias) => SelectItem::ExprWithAlias { expr, alias },
-                None => SelectItem::UnnamedExpr(expr),
-            }
-        };
-        let items = columns.iter().map(item).collect();
-        resolver.edits.stars.insert(star.start, items);
-    }
-
-    /// Binds a select list item that has no alias. If the item references a renamed column, an alias is added to keep its
-    /// output name.
-    pub(super) fn keeping_label<T>(&mut self, item: &Expr, bind: impl FnOnce(&mut Self) -> T) -> T {
-        let before = self.definition.resolver().map(|resolver| resolver.followed);
-        let bound = bind(self);
-        if let Some(resolver) = self
-            .definition
-            .resolver_mut()
-            .filter(|r| Some(r.followed) != before)
-        {
-            let label = output_name(item);
-            if label != "?column?" {
-                resolver
-                    .edits
-                    .labels
-                    .insert(item.span().start, ident(&label));
-            }
-        }
-        bound
-    }
-
-    /// Notes the columns on which a `NATURAL` or `USING` join joins two sides.
-    pub(super) fn note_join(&mut self, join: &ast::Join, sides: [&Scope; 2], names: &[String]) {
-        let Some(resolver) = self.definition.resolver_mut() else {
-            return;
-        };
-        for relation in sides.iter().flat_map(|side| &side.relations) {
-            let renamed = relation
-                .columns
-                .iter()
-                .find(|c| Some(c.id) == relation.renamed.column);
-            let both = renamed.zip(resolver.rename.as_ref());
-            resolver.is_name_needed |=
-                both.is_some_and(|(old, new)| names.contains(&old.name) || names.contains(&new.to));
-        }
-        let columns = names.iter().map(|name| ident(name)).collect();
+/// Records that the dotted name `parts` resolves to `column` or to a field inside it. `qualifiers` is the number of
+/// leading parts that name the relation, and `depth` is the number of scopes up to that relation.
+pub(super) fn note_column(
+    binder: &mut Binder<'_>,
+    parts: &[Ident],
+    qualifiers: usize,
+    depth: usize,
+    column: ColumnId,
+) {
+    let (Some(resolver), Some(written)) = (binder.definition.resolver_mut(), parts.get(qualifiers))
+    else {
+        return;
+    };
+    let (name, given) = (fold_case(written), qualifiers.checked_sub(1));
+    let has_it = |r: &&NamedRelation| {
+        given.is_none_or(|at| r.name == fold_case(&parts[at]))
+            && (r.document == Some(column)
+                || r.columns.iter().any(|c| c.id == column && c.name == name))
+    };
+    let scope = &binder.levels.scopes[binder.levels.scopes.len() - 1 - depth];
+    let Some(relation) = scope.relations.iter().find(has_it) else {
+        return;
+    };
+    let is_qualified = resolver
+        .qualifies_from
+        .is_some_and(|from| binder.levels.scopes.len() >= from);
+    let mut new = match given {
+        None if is_qualified => resolver
+            .qualifier(relation, &binder.levels.scopes, depth)
+            .unwrap_or_default(),
+        _ => Vec::new(),
+    };
+    new.push(
         resolver
-            .edits
-            .joins
-            .insert(join.relation.span().start, columns);
-    }
-
-    /// Records that a `GROUP BY` key refers to the select list item at the zero-based `position`.
-    pub(super) fn note_group_key(&mut self, key: &Expr, position: usize) {
-        if let (Some(resolver), Expr::Identifier(name)) = (self.definition.resolver_mut(), key) {
-            let number = Expr::value(ast::Value::Number((position + 1).to_string(), false));
-            resolver.edits.operands.insert(name.span.start, number);
+            .new_name(relation, column)
+            .unwrap_or_else(|| written.clone()),
+    );
+    let names = &mut resolver.edits.names;
+    names.insert(written.span.start, new);
+    match (relation.renamed.table, &resolver.rename, given) {
+        (Some(RenamedTable::Own), Some(rename), Some(at)) => {
+            if let (Some(schema), 1..) = (&rename.schema, at) {
+                names.insert(parts[at - 1].span.start, vec![ident(schema)]);
+            }
+            names.insert(parts[at].span.start, vec![ident(&rename.to)]);
         }
+        (Some(RenamedTable::Aliased), _, Some(1)) => {
+            names.insert(parts[0].span.start, Vec::new());
+        }
+        _ => {}
+    }
+}
+
+/// Notes that a name means the whole row of a relation.
+pub(super) fn note_whole_row(
+    definition: &mut OptionalDefinition,
+    written: &Ident,
+    relation: &NamedRelation,
+) {
+    if let Some(resolver) = definition.resolver_mut()
+        && let (Some(RenamedTable::Own), Some(rename)) = (relation.renamed.table, &resolver.rename)
+    {
+        let name = vec![ident(&rename.to)];
+        resolver.edits.names.insert(written.span.start, name);
+    }
+}
+
+/// Records the columns that a `*` expands to. `of` is the relation `t` in `t.*`.
+pub(super) fn note_star(
+    binder: &mut Binder<'_>,
+    star: Span,
+    of: Option<&NamedRelation>,
+    columns: &[NamedColumn],
+) {
+    let (Some(resolver), Some(scope)) = (
+        binder.definition.resolver_mut(),
+        binder.levels.scopes.last(),
+    ) else {
+        return;
+    };
+    let item = |column: &NamedColumn| {
+        let has_it = |r: &&NamedRelation| {
+            r.columns
+                .iter()
+                .any(|c| c.id == column.id && c.name == column.name)
+        };
+        let relation = of.or_else(|| scope.relations.iter().find(has_it));
+        let qualifier = relation.and_then(|r| resolver.qualifier(r, &binder.levels.scopes, 0));
+        let mut parts = qualifier.unwrap_or_default();
+        let new = relation.and_then(|relation| resolver.new_name(relation, column.id));
+        let alias = new.is_some().then(|| ident(&column.name));
+        parts.push(new.unwrap_or_else(|| ident(&column.name)));
+        let expr = Expr::CompoundIdentifier(parts);
+        match alias {
+            Some(alias) => SelectItem::ExprWithAlias { expr, alias },
+            None => SelectItem::UnnamedExpr(expr),
+        }
+    };
+    let items = columns.iter().map(item).collect();
+    resolver.edits.stars.insert(star.start, items);
+}
+
+/// Binds a select list item that has no alias. If the item references a renamed column, an alias is added to keep its
+/// output name.
+pub(super) fn keeping_label<'a, T>(
+    binder: &mut Binder<'a>,
+    item: &Expr,
+    bind: impl FnOnce(&mut Binder<'a>) -> T,
+) -> T {
+    let before = binder
+        .definition
+        .resolver()
+        .map(|resolver| resolver.followed);
+    let bound = bind(binder);
+    if let Some(resolver) = binder
+        .definition
+        .resolver_mut()
+        .filter(|r| Some(r.followed) != before)
+    {
+        let label = output_name(item);
+        if label != "?column?" {
+            resolver
+                .edits
+                .labels
+                .insert(item.span().start, ident(&label));
+        }
+    }
+    bound
+}
+
+/// Notes the columns on which a `NATURAL` or `USING` join joins two sides.
+pub(super) fn note_join(
+    definition: &mut OptionalDefinition,
+    join: &ast::Join,
+    sides: [&Scope; 2],
+    names: &[String],
+) {
+    let Some(resolver) = definition.resolver_mut() else {
+        return;
+    };
+    for relation in sides.iter().flat_map(|side| &side.relations) {
+        let renamed = relation
+            .columns
+            .iter()
+            .find(|c| Some(c.id) == relation.renamed.column);
+        let both = renamed.zip(resolver.rename.as_ref());
+        resolver.is_name_needed |=
+            both.is_some_and(|(old, new)| names.contains(&old.name) || names.contains(&new.to));
+    }
+    let columns = names.iter().map(|name| ident(name)).collect();
+    resolver
+        .edits
+        .joins
+        .insert(join.relation.span().start, columns);
+}
+
+/// Records that a `GROUP BY` key refers to the select list item at the zero-based `position`.
+pub(super) fn note_group_key(definition: &mut OptionalDefinition, key: &Expr, position: usize) {
+    if let (Some(resolver), Expr::Identifier(name)) = (definition.resolver_mut(), key) {
+        let number = Expr::value(ast::Value::Number((position + 1).to_string(), false));
+        resolver.edits.operands.insert(name.span.start, number);
     }
 }

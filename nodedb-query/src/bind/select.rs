@@ -5,9 +5,9 @@ mod fusion;
 mod label;
 mod limit;
 mod output;
-mod search;
+pub(super) mod search;
 mod subquery;
-mod why;
+pub(super) mod why;
 
 pub(super) use label::output_name;
 
@@ -30,7 +30,10 @@ use super::name::{Scope, fold_case};
 use super::sequence::called_last;
 use super::set::{expanded, no_columns};
 use super::state::Nesting;
-use super::{Binder, array, common_type_of, type_of, unsized_type};
+use super::{
+    Binder, array, collation, common_type_of, gaps, lock, registry, resolution, resolve, type_of,
+    unsized_type, variable,
+};
 
 pub(super) use self::limit::with_limit;
 
@@ -44,7 +47,7 @@ impl Binder<'_> {
     /// Binds a complete query. The result's `columns` lists the output columns; its relation may carry additional ones.
     pub(super) fn query(&mut self, query: &ast::Query) -> Result<Query> {
         if !query.locks.is_empty() {
-            return self.locking_subquery(query);
+            return lock::locking_subquery(self, query);
         }
         refuse_clauses(query)?;
         let before = self.levels.ctes.len();
@@ -195,7 +198,7 @@ impl Binder<'_> {
         for ((id, _), ((of_left, l), (of_right, r))) in
             columns.iter().zip(left.columns.iter().zip(&right.columns))
         {
-            self.unite_collations(*id, [*of_left, *of_right]);
+            collation::unite(&mut self.statement, *id, [*of_left, *of_right]);
             if let Some(shown) = l.shown_as.filter(|shown| r.shown_as == Some(*shown)) {
                 self.statement.columns.catalog_types.insert(*id, shown);
             }
@@ -317,7 +320,7 @@ impl Binder<'_> {
         for i in 0..width {
             let data_type = common_type_of("VALUES", rows.iter().map(|r: &Vec<Expr>| &r[i]))?;
             let id = self.column_id();
-            self.inherit_collation(id, rows.iter().map(|row| &row[i]));
+            collation::inherit(&mut self.statement, id, rows.iter().map(|row| &row[i]));
             let shown = self
                 .statement
                 .columns
@@ -437,7 +440,10 @@ impl Binder<'_> {
             let mut known: Vec<ColumnId> = above.chain(sets.iter().map(|(id, _)| *id)).collect();
             let mut gaps = self.levels.current.gaps.take();
             known.extend(gaps.iter().flat_map(|gaps| gaps.columns()));
-            let registries: Vec<_> = items.iter().map(|(_, e)| self.registry_of(e)).collect();
+            let registries: Vec<_> = items
+                .iter()
+                .map(|(_, e)| registry::registry_of(&self.statement, e))
+                .collect();
             let mut every: Vec<&mut Expr> = items.iter_mut().map(|(_, e)| e).collect();
             let mut having = having;
             every.extend(keys.iter_mut().map(|k| &mut k.expr));
@@ -450,9 +456,9 @@ impl Binder<'_> {
                 every.extend(call.expressions_mut());
             }
             rel = self.aggregate(rel, grouped.unwrap_or_default(), aggregates, every, &known)?;
-            self.keep_registries(&items, registries);
+            registry::keep_registries(&mut self.statement, &items, registries);
             if let Some(gaps) = gaps {
-                rel = self.fill_gaps(rel, gaps)?;
+                rel = gaps::fill(self, rel, gaps)?;
             }
             if let Some(predicate) = having {
                 rel = Rel::Filter {
@@ -466,7 +472,7 @@ impl Binder<'_> {
             is_plain: !is_grouped && !is_distinct && qualify.is_none() && sets.is_empty(),
             limits: tail.limits,
         };
-        rel = self.search(rel, &mut windows, &mut keys, &shape)?;
+        rel = search::bind(self, rel, &mut windows, &mut keys, &shape)?;
         if !windows.is_empty() {
             rel = Rel::Window {
                 input: Box::new(rel),
@@ -531,7 +537,7 @@ impl Binder<'_> {
                     let place = into.get(list.len());
                     list.push((
                         name,
-                        self.keeping_label(e, |binder| binder.typed_into(e, place))?,
+                        resolve::keeping_label(self, e, |binder| binder.typed_into(e, place))?,
                     ));
                 }
                 ast::SelectItem::ExprWithAlias { expr, alias } => {
@@ -548,8 +554,8 @@ impl Binder<'_> {
                         ));
                     }
                     let columns = scope.star();
-                    self.note_star(options.wildcard_token.0.span, None, &columns);
-                    self.record_star(&columns);
+                    resolve::note_star(self, options.wildcard_token.0.span, None, &columns);
+                    resolution::record_star(self, &columns);
                     self.statement.permissions.names_all(&columns);
                     for c in columns {
                         list.push((c.name.clone(), self.value_of(&c, false)));
@@ -561,7 +567,7 @@ impl Binder<'_> {
                 ) => {
                     refuse_wildcard_options(options)?;
                     let (schema, relation, span) = schema_and_name(name)?;
-                    if let Some(fields) = self.variable_fields(schema.as_deref(), &relation)? {
+                    if let Some(fields) = variable::fields_of(self, schema.as_deref(), &relation)? {
                         list.extend(fields);
                         continue;
                     }
@@ -588,8 +594,13 @@ impl Binder<'_> {
                         list.push((c.name.clone(), self.value_of(c, called == 0)));
                     }
                     let found = found.clone();
-                    self.note_star(options.wildcard_token.0.span, Some(&found), &found.columns);
-                    self.record_star(&found.columns);
+                    resolve::note_star(
+                        self,
+                        options.wildcard_token.0.span,
+                        Some(&found),
+                        &found.columns,
+                    );
+                    resolution::record_star(self, &found.columns);
                     self.statement.permissions.names_all(&found.columns);
                 }
                 other => {
@@ -696,7 +707,7 @@ impl Binder<'_> {
             }
             keys.push(sort_key(expr, item)?);
         }
-        self.collate_keys(&mut keys)?;
+        collation::collate_keys(&self.statement, &mut keys)?;
         Ok(keys)
     }
 }

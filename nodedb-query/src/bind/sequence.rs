@@ -11,7 +11,8 @@ use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
-use super::Binder;
+use super::state::Statement;
+use super::{Binder, catalog, define, resolve};
 
 pub(super) fn is_default(e: &ast::Expr) -> bool {
     matches!(e, ast::Expr::Identifier(ident)
@@ -111,110 +112,109 @@ fn select_list<'a>(
     }
 }
 
-impl Binder<'_> {
-    /// Whether a value that an INSERT gives for a column counts; if not, its default does.
-    /// Fails with 428C9 for a column that is always generated.
-    fn takes_value(&self, collection: &Collection, target: usize) -> Result<bool> {
-        let column = &collection.columns[target];
-        let not_default = || {
-            let name = &column.name;
-            format!("cannot insert a non-DEFAULT value into column \"{name}\"")
-        };
-        if column.is_generated {
-            return Err(generated(not_default(), &column.name));
-        }
-        match (column.identity, self.statement.overriding) {
-            (None, _) => Ok(true),
-            (Some(_), Some(Overriding::User)) => Ok(false),
-            (Some(Identity::Always), None) => Err(always_generated(not_default(), &column.name)
-                .with_hint("Use OVERRIDING SYSTEM VALUE to override.")),
-            (Some(_), _) => Ok(true),
-        }
+/// Whether a value that an INSERT gives for a column counts; if not, its default does.
+/// Fails with 428C9 for a column that is always generated.
+fn takes_value(statement: &Statement, collection: &Collection, target: usize) -> Result<bool> {
+    let column = &collection.columns[target];
+    let not_default = || {
+        let name = &column.name;
+        format!("cannot insert a non-DEFAULT value into column \"{name}\"")
+    };
+    if column.is_generated {
+        return Err(generated(not_default(), &column.name));
     }
-
-    /// Binds one item in the `VALUES` of an `INSERT`. Uses the default for `DEFAULT`, and for an identity column under
-    /// `OVERRIDING USER VALUE`.
-    pub(super) fn inserted_value(
-        &mut self,
-        e: &ast::Expr,
-        collection: &Collection,
-        target: usize,
-    ) -> Result<Expr> {
-        if is_default(e) {
-            return self.default_of(collection, target);
-        }
-        let value = self.expr(e)?;
-        match self.takes_value(collection, target)? {
-            true => Ok(value),
-            false => self.default_of(collection, target),
-        }
+    match (column.identity, statement.overriding) {
+        (None, _) => Ok(true),
+        (Some(_), Some(Overriding::User)) => Ok(false),
+        (Some(Identity::Always), None) => Err(always_generated(not_default(), &column.name)
+            .with_hint("Use OVERRIDING SYSTEM VALUE to override.")),
+        (Some(_), _) => Ok(true),
     }
+}
 
-    /// Returns the values that `INSERT … SELECT` writes. Under `OVERRIDING USER VALUE`, an identity column gets its default
-    /// instead of the value from the query.
-    pub(super) fn inserted_columns(
-        &mut self,
-        row: Vec<Expr>,
-        collection: &Collection,
-        targets: &[usize],
-    ) -> Result<Vec<Expr>> {
-        let row = row.into_iter().zip(targets);
-        row.map(|(e, target)| match self.takes_value(collection, *target)? {
+/// Binds one item in the `VALUES` of an `INSERT`. Uses the default for `DEFAULT`, and for an identity column under
+/// `OVERRIDING USER VALUE`.
+pub(super) fn inserted_value(
+    binder: &mut Binder<'_>,
+    e: &ast::Expr,
+    collection: &Collection,
+    target: usize,
+) -> Result<Expr> {
+    if is_default(e) {
+        return define::default_of(binder, collection, target);
+    }
+    let value = binder.expr(e)?;
+    match takes_value(&binder.statement, collection, target)? {
+        true => Ok(value),
+        false => define::default_of(binder, collection, target),
+    }
+}
+
+/// Returns the values that `INSERT … SELECT` writes. Under `OVERRIDING USER VALUE`, an identity column gets its default
+/// instead of the value from the query.
+pub(super) fn inserted_columns(
+    binder: &mut Binder<'_>,
+    row: Vec<Expr>,
+    collection: &Collection,
+    targets: &[usize],
+) -> Result<Vec<Expr>> {
+    let row = row.into_iter().zip(targets);
+    row.map(
+        |(e, target)| match takes_value(&binder.statement, collection, *target)? {
             true => Ok(e),
-            false => self.default_of(collection, *target),
-        })
-        .collect()
-    }
+            false => define::default_of(binder, collection, *target),
+        },
+    )
+    .collect()
+}
 
-    /// Fails if an `UPDATE` sets a `GENERATED ALWAYS` column to anything other than `DEFAULT`.
-    pub(super) fn check_updatable(
-        &self,
-        value: &ast::Expr,
-        collection: &Collection,
-        target: usize,
-    ) -> Result<()> {
-        let column = &collection.columns[target];
-        let is_always = column.is_generated || column.identity == Some(Identity::Always);
-        if !is_always || is_default(value) {
-            return Ok(());
-        }
-        let message = format!("column \"{}\" can only be updated to DEFAULT", column.name);
-        if column.is_generated {
-            return Err(generated(message, &column.name));
-        }
-        Err(always_generated(message, &column.name))
+/// Fails if an `UPDATE` sets a `GENERATED ALWAYS` column to anything other than `DEFAULT`.
+pub(super) fn check_updatable(
+    value: &ast::Expr,
+    collection: &Collection,
+    target: usize,
+) -> Result<()> {
+    let column = &collection.columns[target];
+    let is_always = column.is_generated || column.identity == Some(Identity::Always);
+    if !is_always || is_default(value) {
+        return Ok(());
     }
+    let message = format!("column \"{}\" can only be updated to DEFAULT", column.name);
+    if column.is_generated {
+        return Err(generated(message, &column.name));
+    }
+    Err(always_generated(message, &column.name))
+}
 
-    /// Binds a call of `nextval`, `currval` or `setval`. A literal sequence name is looked up now, and a computed name when
-    /// the statement runs.
-    pub(super) fn sequence_call(
-        &mut self,
-        name: &str,
-        arguments: &[&ast::Expr],
-    ) -> Result<Option<Expr>> {
-        let Some((first, rest)) = arguments.split_first() else {
-            return Ok(None);
-        };
-        self.note_object_literal(Registry::Relation, first);
-        let sequence = match self.expr(first)? {
-            Expr::Unknown(Unknown::Text(text, position)) => {
-                let oid = self.relation_oid(&text, position)?;
-                Expr::Constant(Value::Int8(oid), DataType::Int8)
-            }
-            Expr::Unknown(unknown) => self.coerce(Expr::Unknown(unknown), DataType::Text(None))?,
-            other => super::registry::unmarked(other),
-        };
-        if let Expr::Constant(Value::Int8(oid), _) = &sequence
-            && sequence_of_oid(*oid).is_none()
-            && let Some(other) = self.context.lookup().relation(&Value::Int8(*oid))?
-        {
-            let message = format!("\"{}\" is not a sequence", other.name);
-            return Err(Failure::new(SqlState::WrongObjectType, message));
+/// Binds a call of `nextval`, `currval` or `setval`. A literal sequence name is looked up now, and a computed name when
+/// the statement runs.
+pub(super) fn call(
+    binder: &mut Binder<'_>,
+    name: &str,
+    arguments: &[&ast::Expr],
+) -> Result<Option<Expr>> {
+    let Some((first, rest)) = arguments.split_first() else {
+        return Ok(None);
+    };
+    resolve::note_object_literal(binder, Registry::Relation, first);
+    let sequence = match binder.expr(first)? {
+        Expr::Unknown(Unknown::Text(text, position)) => {
+            let oid = catalog::relation_oid(binder, &text, position)?;
+            Expr::Constant(Value::Int8(oid), DataType::Int8)
         }
-        let mut bound = vec![sequence];
-        for e in rest {
-            bound.push(self.expr(e)?);
-        }
-        self.call(name, bound, Span::empty()).map(Some)
+        Expr::Unknown(unknown) => binder.coerce(Expr::Unknown(unknown), DataType::Text(None))?,
+        other => super::registry::unmarked(other),
+    };
+    if let Expr::Constant(Value::Int8(oid), _) = &sequence
+        && sequence_of_oid(*oid).is_none()
+        && let Some(other) = binder.context.lookup().relation(&Value::Int8(*oid))?
+    {
+        let message = format!("\"{}\" is not a sequence", other.name);
+        return Err(Failure::new(SqlState::WrongObjectType, message));
     }
+    let mut bound = vec![sequence];
+    for e in rest {
+        bound.push(binder.expr(e)?);
+    }
+    binder.call(name, bound, Span::empty()).map(Some)
 }

@@ -25,9 +25,13 @@ use sqlparser::tokenizer::Span;
 
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope, fold_case};
-use super::populate::Populate;
+use super::populate::{self, Populate};
+use super::property_graph::algorithm;
+use super::routine::statement;
 use super::state::Nesting;
-use super::{Binder, type_of};
+use super::{
+    Binder, cells, citext, collation, graph_table, history, registry, setting, type_of, zone,
+};
 
 /// Applies set-returning calls to a relation, repeating each input row for every value that the calls produce.
 pub(super) fn expanded(rel: Rel, mut calls: Vec<(ColumnId, SetCall)>) -> Rel {
@@ -104,7 +108,7 @@ impl Binder<'_> {
             let arguments = list.into_iter().map(|e| self.expr(e));
             let arguments = arguments.collect::<Result<_>>()?;
             if let Some(function) = Populate::named(name) {
-                let rows = self.populate(function, arguments, None)?;
+                let rows = populate::bind_call(self, function, arguments, None)?;
                 return Ok(Some(self.unnested(rows)?.0));
             }
             self.set_parts(name, arguments).map(Some)
@@ -114,7 +118,7 @@ impl Binder<'_> {
         };
         let returns = bound.returns;
         let id = self.column_id();
-        self.inherit_collation(id, &bound.arguments);
+        collation::inherit(&mut self.statement, id, &bound.arguments);
         self.levels
             .current
             .sets
@@ -123,7 +127,7 @@ impl Binder<'_> {
         let value = Expr::column(id, returns);
         match name {
             "unnest" => self.convert(value, element, true),
-            ANCESTORS => self.registered(value, Registry::Relation),
+            ANCESTORS => registry::registered(self, value, Registry::Relation),
             _ => Ok(value),
         }
     }
@@ -195,7 +199,7 @@ impl Binder<'_> {
         if name == ANCESTORS {
             let registered = arguments
                 .into_iter()
-                .map(|e| self.registered(e, Registry::Relation))
+                .map(|e| registry::registered(self, e, Registry::Relation))
                 .collect::<Result<_>>()?;
             let all = self.call(PARTITION_ANCESTORS, registered, Span::empty())?;
             return Ok(self.unnested(all)?.0);
@@ -213,8 +217,8 @@ impl Binder<'_> {
                 returns: function.returns,
             });
         }
-        let (name, arguments) = self.without_case(name, arguments)?;
-        let mut arguments = self.set_arguments(name, arguments)?;
+        let (name, arguments) = citext::without_case(self, name, arguments)?;
+        let mut arguments = setting::set_arguments(self, name, arguments)?;
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
         if let (
             "generate_subscripts",
@@ -278,20 +282,22 @@ impl Binder<'_> {
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
         if let Some(pattern) = super::graph_table::written_in(arguments) {
-            return self.graph_table(&pattern, with_ordinality, alias);
+            return graph_table::bind(self, &pattern, with_ordinality, alias);
         }
-        if let Some(bound) = self.routine_relation(name, arguments, with_ordinality, alias)? {
+        if let Some(bound) =
+            statement::routine_relation(self, name, arguments, with_ordinality, alias)?
+        {
             return Ok(bound);
         }
         let (schema, function, span) = schema_and_name(name)?;
         let is_built_in = schema.is_none_or(|schema| schema == PG_CATALOG);
         if let Some(found) = Algorithm::named(&function).filter(|_| is_built_in && !with_ordinality)
         {
-            let relation = self.algorithm_relation(found, name, arguments, alias);
+            let relation = algorithm::relation(self, found, name, arguments, alias);
             return relation.map_err(|f| self.at(f, span));
         }
         if is_built_in && function == super::history::DIFF && !with_ordinality {
-            return self.diff(arguments, alias).map_err(|f| self.at(f, span));
+            return history::diff(self, arguments, alias).map_err(|f| self.at(f, span));
         }
         if with_ordinality
             && (function == super::cells::ARRAY_CELLS || Populate::named(&function).is_some())
@@ -301,7 +307,7 @@ impl Binder<'_> {
         }
         self.statement.relation_id()?;
         if function == super::cells::ARRAY_CELLS {
-            return self.array_cells(arguments, alias);
+            return cells::array_cells(self, arguments, alias);
         }
         if let (
             EXPAND_ARRAY,
@@ -328,7 +334,7 @@ impl Binder<'_> {
             bound.push(self.beside(e)?);
         }
         if let Some(function) = Populate::named(&function) {
-            let relation = self.populate_relation(function, bound, alias);
+            let relation = populate::relation(self, function, bound, alias);
             return relation.map_err(|f| self.at(f, span));
         }
         if let Some(parts) = record(&function) {
@@ -584,7 +590,7 @@ impl Binder<'_> {
         for (i, e) in arguments.into_iter().enumerate() {
             cast.push(self.coerce(e, if i < 2 { data_type } else { step })?);
         }
-        if let (DataType::TimestampTz, Some(zone)) = (data_type, self.zone()) {
+        if let (DataType::TimestampTz, Some(zone)) = (data_type, zone::of_session(self.context)) {
             let name = Value::Text(zone.name().to_owned());
             cast.push(Expr::Constant(name, DataType::Text(None)));
         }

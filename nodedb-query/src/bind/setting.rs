@@ -13,120 +13,126 @@ use nodedb_types::{DataType, Result, Value};
 use sqlparser::tokenizer::Span;
 
 use super::record::call;
-use super::{Binder, type_of};
+use super::{Binder, document, type_of};
+use crate::context::BindContext;
 
 const TEXT: DataType = DataType::Text(None);
 
-impl Binder<'_> {
-    /// Rebuilds a text search or JSON path call so that the session setting it depends on is an explicit argument. For any
-    /// other call, returns `None` and leaves `arguments` unchanged.
-    pub(super) fn call_with_setting(
-        &mut self,
-        function: &Function,
-        arguments: &mut Vec<Expr>,
-    ) -> Result<Option<Expr>> {
-        let (name, span) = (function.name, Span::empty());
-        if function.volatility != Volatility::Stable || arguments.is_empty() {
-            return Ok(None);
-        }
-        let given = if name == "@@" {
-            let mut given = Vec::new();
-            for (e, convert) in std::mem::take(arguments)
-                .into_iter()
-                .zip(["to_tsvector", "plainto_tsquery"])
-            {
-                let is_text = casts_implicitly(e.data_type(), TEXT);
-                given.push(if is_text {
-                    self.call(convert, vec![e], span)?
-                } else {
-                    e
-                });
-            }
-            given
-        } else if name.starts_with("jsonb_path_") {
-            self.with_path_zone(std::mem::take(arguments))
-        } else if text_search::FUNCTIONS.iter().any(|own| own.name == name) {
-            self.with_configuration(std::mem::take(arguments))?
-        } else {
-            return Ok(None);
-        };
-        self.call(name, given, span).map(Some)
+/// Rebuilds a text search or JSON path call so that the session setting it depends on is an explicit argument. For any
+/// other call, returns `None` and leaves `arguments` unchanged.
+pub(super) fn call_with_setting(
+    binder: &mut Binder<'_>,
+    function: &Function,
+    arguments: &mut Vec<Expr>,
+) -> Result<Option<Expr>> {
+    let (name, span) = (function.name, Span::empty());
+    if function.volatility != Volatility::Stable || arguments.is_empty() {
+        return Ok(None);
     }
-
-    /// Adds the session's time zone or text search configuration to the arguments of a set-returning function that depends
-    /// on it.
-    pub(super) fn set_arguments(&mut self, name: &str, arguments: Vec<Expr>) -> Result<Vec<Expr>> {
-        match (name, arguments.len()) {
-            ("jsonb_path_query_tz", 2..=4) => Ok(self.with_path_zone(arguments)),
-            (_, 1) if name.starts_with("ts_debug.") => self.with_configuration(arguments),
-            _ => Ok(arguments),
-        }
-    }
-
-    fn with_configuration(&mut self, mut arguments: Vec<Expr>) -> Result<Vec<Expr>> {
-        arguments.insert(
-            0,
-            self.call(CURRENT_CONFIGURATION, Vec::new(), Span::empty())?,
-        );
-        Ok(arguments)
-    }
-
-    /// A bound statement is valid only for one time zone, so that is a constant.
-    fn with_path_zone(&self, mut arguments: Vec<Expr>) -> Vec<Expr> {
-        let rest = [
-            Expr::Constant(Value::Jsonb("{}".to_owned()), DataType::Jsonb),
-            Expr::bool(false),
-            Expr::Constant(self.context.session.style.zone.name().into(), TEXT),
-        ];
-        arguments.extend(rest.into_iter().skip(arguments.len() - 2));
-        arguments
-    }
-
-    /// Returns the `pg_trgm` operator with this symbol, if the extension is installed and both operands are text.
-    pub(super) fn trigram_operator(
-        &self,
-        symbol: &str,
-        operands: [&Expr; 2],
-    ) -> Option<&'static Function> {
-        let function = trigram::OPERATORS.iter().find(|own| own.name == symbol)?;
-        let is_text = |e: &&Expr| type_of(e).is_none_or(|own| casts_implicitly(own, TEXT));
-        // A field of a document is more likely a number or a vector, unless the other operand tells.
-        let tells = |e: &&Expr| is_text(e) && (type_of(e).is_some() || symbol != "<->");
-        let fits = |e: &&Expr| is_text(e) || self.is_field(e) && operands.iter().any(tells);
-        let is_installed = || {
-            self.context
-                .catalog
-                .extensions()
-                .iter()
-                .any(|own| own.package.name == "pg_trgm")
-        };
-        (operands.iter().all(fits) && is_installed()).then_some(function)
-    }
-
-    pub(super) fn trigram_call(
-        &mut self,
-        function: &'static Function,
-        operands: [Expr; 2],
-    ) -> Result<Expr> {
-        let mut arguments = Vec::new();
-        for e in operands {
-            arguments.push(if self.is_field(&e) {
-                self.field_as(e, TEXT)?
+    let given = if name == "@@" {
+        let mut given = Vec::new();
+        for (e, convert) in std::mem::take(arguments)
+            .into_iter()
+            .zip(["to_tsvector", "plainto_tsquery"])
+        {
+            let is_text = casts_implicitly(e.data_type(), TEXT);
+            given.push(if is_text {
+                binder.call(convert, vec![e], span)?
             } else {
-                self.coerce(e, TEXT)?
+                e
             });
         }
-        if function.arguments.len() > arguments.len() {
-            // `%`, `<%` and `<<%` have one threshold each.
-            let at = Expr::Constant(Value::Int4(function.name.len() as i32 - 1), DataType::Int4);
-            arguments.push(call(&trigram::THRESHOLD, vec![at], DataType::Float8));
-        }
-        if let Some(package) = Package::named("pg_trgm") {
-            self.note_called(package.id);
-        }
-        let Returns::Is(returns) = function.returns else {
-            unreachable!("these operators have one result type");
-        };
-        Ok(call(function, arguments, returns))
+        given
+    } else if name.starts_with("jsonb_path_") {
+        with_path_zone(binder.context, std::mem::take(arguments))
+    } else if text_search::FUNCTIONS.iter().any(|own| own.name == name) {
+        with_configuration(binder, std::mem::take(arguments))?
+    } else {
+        return Ok(None);
+    };
+    binder.call(name, given, span).map(Some)
+}
+
+/// Adds the session's time zone or text search configuration to the arguments of a set-returning function that depends
+/// on it.
+pub(super) fn set_arguments(
+    binder: &mut Binder<'_>,
+    name: &str,
+    arguments: Vec<Expr>,
+) -> Result<Vec<Expr>> {
+    match (name, arguments.len()) {
+        ("jsonb_path_query_tz", 2..=4) => Ok(with_path_zone(binder.context, arguments)),
+        (_, 1) if name.starts_with("ts_debug.") => with_configuration(binder, arguments),
+        _ => Ok(arguments),
     }
+}
+
+fn with_configuration(binder: &mut Binder<'_>, mut arguments: Vec<Expr>) -> Result<Vec<Expr>> {
+    arguments.insert(
+        0,
+        binder.call(CURRENT_CONFIGURATION, Vec::new(), Span::empty())?,
+    );
+    Ok(arguments)
+}
+
+/// A bound statement is valid only for one time zone, so that is a constant.
+fn with_path_zone(context: &BindContext<'_>, mut arguments: Vec<Expr>) -> Vec<Expr> {
+    let rest = [
+        Expr::Constant(Value::Jsonb("{}".to_owned()), DataType::Jsonb),
+        Expr::bool(false),
+        Expr::Constant(context.session.style.zone.name().into(), TEXT),
+    ];
+    arguments.extend(rest.into_iter().skip(arguments.len() - 2));
+    arguments
+}
+
+/// Returns the `pg_trgm` operator with this symbol, if the extension is installed and both operands are text.
+pub(super) fn trigram_operator(
+    binder: &Binder<'_>,
+    symbol: &str,
+    operands: [&Expr; 2],
+) -> Option<&'static Function> {
+    let function = trigram::OPERATORS.iter().find(|own| own.name == symbol)?;
+    let is_text = |e: &&Expr| type_of(e).is_none_or(|own| casts_implicitly(own, TEXT));
+    // A field of a document is more likely a number or a vector, unless the other operand tells.
+    let tells = |e: &&Expr| is_text(e) && (type_of(e).is_some() || symbol != "<->");
+    let fits = |e: &&Expr| {
+        is_text(e) || document::is_field(&binder.statement, e) && operands.iter().any(tells)
+    };
+    let is_installed = || {
+        binder
+            .context
+            .catalog
+            .extensions()
+            .iter()
+            .any(|own| own.package.name == "pg_trgm")
+    };
+    (operands.iter().all(fits) && is_installed()).then_some(function)
+}
+
+pub(super) fn trigram_call(
+    binder: &mut Binder<'_>,
+    function: &'static Function,
+    operands: [Expr; 2],
+) -> Result<Expr> {
+    let mut arguments = Vec::new();
+    for e in operands {
+        arguments.push(if document::is_field(&binder.statement, &e) {
+            document::field_as(binder, e, TEXT)?
+        } else {
+            binder.coerce(e, TEXT)?
+        });
+    }
+    if function.arguments.len() > arguments.len() {
+        // `%`, `<%` and `<<%` have one threshold each.
+        let at = Expr::Constant(Value::Int4(function.name.len() as i32 - 1), DataType::Int4);
+        arguments.push(call(&trigram::THRESHOLD, vec![at], DataType::Float8));
+    }
+    if let Some(package) = Package::named("pg_trgm") {
+        binder.note_called(package.id);
+    }
+    let Returns::Is(returns) = function.returns else {
+        unreachable!("these operators have one result type");
+    };
+    Ok(call(function, arguments, returns))
 }

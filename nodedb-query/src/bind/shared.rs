@@ -10,8 +10,8 @@ use nodedb_types::limits::STATEMENT_EXPANSION_MAX;
 use nodedb_types::{Failure, Result, SqlState, budget};
 use sqlparser::ast::{self, Spanned};
 
-use super::Binder;
 use super::row::row_of;
+use super::{Binder, collation, document};
 
 /// Nodes up to which an operand is copied.
 const COPIED_NODES_MAX: usize = 64;
@@ -91,8 +91,8 @@ impl Binder<'_> {
         };
         // A field of a document is compared by rules of its own, which look at its form.
         match (nodes(&e) > COPIED_NODES_MAX || is_costly())
-            && !self.is_field(&e)
-            && (e.is_volatile() || self.common_collation([&e]).is_none())
+            && !document::is_field(&self.statement, &e)
+            && (e.is_volatile() || collation::common(&self.statement, [&e]).is_none())
         {
             true => (Expr::Shared(e.data_type()), Some(e)),
             false => (e, None),

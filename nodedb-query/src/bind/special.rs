@@ -19,24 +19,34 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
-use super::aggregate::is_plain_call;
+use super::aggregate::{is_plain_call, within_group};
 use super::name::fold_case;
-use super::populate::Populate;
+use super::populate::{self, Populate};
+use super::routine::callers;
+use super::select::search;
 use super::start::Start;
-use super::{Binder, type_of};
+use super::{
+    Binder, at_time, catalog, collation, document, domain, duration, extension, gaps, registry,
+    type_of, variadic,
+};
 
 impl Binder<'_> {
     pub(super) fn cast(&mut self, e: &ast::Expr, to: &ast::DataType) -> Result<Expr> {
         if let Some(CatalogType::AllRegistered(registry)) = catalog_type(to) {
-            return self.registered_array(e, registry);
+            return registry::registered_array(self, e, registry);
         }
         if let Some(name) = registered(to) {
-            return self.registered_cast(e, &name);
+            return registry::registered_cast(self, e, &name);
         }
         if let ast::DataType::Interval { fields, precision } = to
             && (fields.is_some() || precision.is_some())
         {
-            return self.interval_cast(e, fields.map(super::duration::range), *precision);
+            return duration::interval_cast(
+                self,
+                e,
+                fields.map(super::duration::range),
+                *precision,
+            );
         }
         let span = e.start();
         let shown = catalog_type(to);
@@ -50,7 +60,7 @@ impl Binder<'_> {
         self.check_cast(&bound, to, span)?;
         let mut cast = self.convert(bound, to, true)?;
         if let Some(domain) = declared.domain {
-            return self.in_domain(cast, domain);
+            return domain::in_domain(self, cast, domain);
         }
         // A cast of a catalog's type to the type that it is computed as changes what clients see.
         if self
@@ -76,7 +86,7 @@ impl Binder<'_> {
     /// Fails with 42846 if the expression cannot be cast explicitly to `to`.
     pub(super) fn check_cast(&self, bound: &Expr, to: DataType, span: Span) -> Result<()> {
         if let Some(from) = type_of(bound)
-            && !self.is_field(bound)
+            && !document::is_field(&self.statement, bound)
             && !casts_explicitly(from, to)
         {
             let failure = Failure::new(
@@ -137,10 +147,10 @@ impl Binder<'_> {
         if let Some(call) = self.routine_call(function)? {
             return Ok(call);
         }
-        if let Some(bucket) = self.named_bucket(&name, function)? {
+        if let Some(bucket) = at_time::named_bucket(self, &name, function)? {
             return Ok(bucket);
         }
-        if schema.is_some_and(|schema| !self.is_in_schema(&schema, &name)) {
+        if schema.is_some_and(|schema| !extension::is_in_schema(self.context, &schema, &name)) {
             return Err(self.at(
                 Failure::new(
                     SqlState::UndefinedFunction,
@@ -155,10 +165,12 @@ impl Binder<'_> {
         if let Some(call) = super::named::positional_call(&name, function)? {
             return self.function(&call);
         }
-        if let Some(call) = self.without_sets(|binder| binder.within_group(&name, function))? {
+        if let Some(call) =
+            self.without_sets(|binder| within_group::call(binder, &name, function))?
+        {
             return Ok(call);
         }
-        if let Some(call) = self.search_call(&name, function)? {
+        if let Some(call) = search::bind_call(self, &name, function)? {
             return Ok(call);
         }
         if function.over.is_some() {
@@ -181,7 +193,7 @@ impl Binder<'_> {
         if Aggregate::named(&name).is_some_and(|found| !is_plain_call(found, function)) {
             return self.without_sets(|binder| binder.aggregate_call(&name, function));
         }
-        if let Some(call) = self.gap_call(&name, function)? {
+        if let Some(call) = gaps::call(self, &name, function)? {
             return Ok(call);
         }
         if super::window::kind(&name).is_some() {
@@ -203,7 +215,7 @@ impl Binder<'_> {
         if let Some((last, fixed)) = arguments.split_last()
             && let Some(list) = nodedb_sql::extension::variadic(last)
         {
-            return self.variadic_call(&name, fixed, list, span);
+            return variadic::call(self, &name, fixed, list, span);
         }
         if let Some(function) = text::function_named(&name)
             && let [relation, query] = arguments[..]
@@ -211,7 +223,7 @@ impl Binder<'_> {
             return self.index_call(function, relation, query);
         }
         if let Some(function) = highlight::FUNCTIONS.iter().find(|f| f.name == name) {
-            return self.highlight_call(function, &arguments);
+            return super::highlight::call(self, function, &arguments);
         }
         match (name.as_str(), &arguments[..]) {
             ("coalesce", arguments) => {
@@ -220,7 +232,7 @@ impl Binder<'_> {
                 Expr::Coalesce(items, data_type).check_branches()
             }
             ("current_timestamp" | "current_time" | "localtimestamp" | "localtime", [digits]) => {
-                self.rounded_now(&name, digits)
+                super::time::rounded_now(self, &name, digits)
             }
             ("enum_first" | "enum_last" | "enum_range", _) => {
                 let arguments = self.exprs(&arguments)?;
@@ -247,7 +259,7 @@ impl Binder<'_> {
             }
             ("greatest" | "least", [_, ..]) => self.extreme(&name, &arguments),
             _ => {
-                if let Some(call) = self.catalog_call(&name, &arguments)? {
+                if let Some(call) = catalog::bind_call(self, &name, &arguments)? {
                     return Ok(call);
                 }
                 let bound = match self.exprs(&arguments) {
@@ -264,8 +276,7 @@ impl Binder<'_> {
                     bound => bound?,
                 };
                 if let Some(function) = Populate::named(&name) {
-                    return self
-                        .populate(function, bound, None)
+                    return populate::bind_call(self, function, bound, None)
                         .map_err(|f| self.at(f, span));
                 }
                 if overloads(&name).is_empty()
@@ -351,7 +362,7 @@ impl Binder<'_> {
         } else {
             &LEAST
         };
-        Ok(match self.apply_collation(&mut arguments)? {
+        Ok(match collation::apply(&self.statement, &mut arguments)? {
             true => super::collation::text_of_key(Expr::Call {
                 function,
                 arguments,
@@ -418,7 +429,7 @@ impl Binder<'_> {
             ));
             return Err(self.at(failure, span));
         };
-        self.need_index(&scan.collection, Some(index.id));
+        callers::need_index(self, &scan.collection, Some(index.id));
         let data_type = match function.is_score {
             true => DataType::Float8,
             false => DataType::Bool,

@@ -11,9 +11,10 @@ use nodedb_types::schema::View;
 use nodedb_types::{Collection, DataType, Failure, Result, Value, text};
 use sqlparser::ast;
 
-use super::Binder;
 use super::expression::string_value;
 use super::resolve::Resolver;
+use super::write::trigger;
+use super::{Binder, define, domain, policy};
 use crate::context::BindContext;
 
 /// The kind of object that a stored definition belongs to, with the context needed to bind its text.
@@ -51,7 +52,9 @@ pub fn rebound(
     binder.source.path = Arc::default();
     binder.definition.begin().is_view = true;
     let scan = match place {
-        Place::Row(table, _) | Place::Policy(table, _) => Some(binder.scan_of(table)?),
+        Place::Row(table, _) | Place::Policy(table, _) => {
+            Some(define::scan_of(&mut binder, table)?)
+        }
         _ => None,
     };
     binder.definition.begin().resolver = Some(Resolver::qualifying(None));
@@ -60,125 +63,132 @@ pub fn rebound(
         binder.source.policy_reads = Some(view.reads.clone());
         let columns = binder.query(&query)?.columns;
         let types = columns.iter().map(|(_, column)| column.data_type).collect();
-        return Ok((types, binder.relabeled(&query, link)));
+        return Ok((types, relabeled(&binder, &query, link)));
     }
     let written = parse::expression(definition)?;
     let (bound, to) = match (place, scan) {
-        (Place::Row(table, to), Some((_, relation))) => {
-            (binder.over_tree(table, &relation, &written)?, to)
-        }
+        (Place::Row(table, to), Some((_, relation))) => (
+            define::over_tree(&mut binder, table, &relation, &written)?,
+            to,
+        ),
         (Place::Policy(table, condition), Some((scan, _))) => {
             binder.source.policy_reads = Some(condition.reads.clone());
-            (binder.new_policy(table, &scan.columns, &written)?, None)
+            (
+                policy::new_policy(&mut binder, table, &scan.columns, &written)?,
+                None,
+            )
         }
-        (Place::Default(to), _) => (binder.stored_default(definition)?, Some(to)),
+        (Place::Default(to), _) => (define::stored_default(&mut binder, definition)?, Some(to)),
         (Place::When(table), _) => {
-            let (_, scope) = binder.versions(table)?;
+            let (_, scope) = trigger::versions(&mut binder.statement, table)?;
             binder.levels.scopes.push(scope);
             (binder.expr(&written)?, Some(DataType::Bool))
         }
         (Place::Constraint(of), _) => {
             let id = binder.column_id();
-            (binder.domain_condition(definition, id, of)?, None)
+            (domain::condition(&mut binder, definition, id, of)?, None)
         }
         _ => return Err(Failure::internal("a definition without its table")),
     };
     let own = to.unwrap_or(bound.data_type());
     binder.coerce(bound, own)?;
-    Ok((vec![own], binder.relabeled(&written, link)))
+    Ok((vec![own], relabeled(&binder, &written, link)))
 }
 
-impl Binder<'_> {
-    /// Records an enum or row literal in the definition being resolved. `position` is its position in the text, or 0 if
-    /// unknown.
-    pub(super) fn note_literal(&mut self, position: u32, value: &Value, of: DataType) {
-        if self.definition.is_resolving() && of.needs_definition() {
-            self.statement.rows.literals.push((position, value.clone()));
-        }
+/// Records an enum or row literal in the definition being resolved. `position` is its position in the text, or 0 if
+/// unknown.
+pub(super) fn note_literal(binder: &mut Binder<'_>, position: u32, value: &Value, of: DataType) {
+    if binder.definition.is_resolving() && of.needs_definition() {
+        binder
+            .statement
+            .rows
+            .literals
+            .push((position, value.clone()));
     }
+}
 
-    /// The position of the only string literal with this text that was not noted. A literal in `ROW(…)` or in a branch
-    /// of `UNION` is text at first, and has no position any more when it gets its type.
-    fn only_unnoted(&self, tree: &impl Print, text: &str) -> Option<u32> {
-        let mut found = Vec::new();
-        Edits::default().text_with(tree, &mut |part| {
-            if let ast::Expr::Value(literal) = part
-                && string_value(&literal.value).is_ok_and(|own| own == text)
-            {
-                found.extend(self.position(literal.span));
-            }
-            None
-        });
-        found.retain(|at| {
-            self.statement
-                .rows
-                .literals
-                .iter()
-                .all(|(noted, _)| noted != at)
-        });
-        found.first().copied().filter(|_| found.len() == 1)
-    }
-
-    fn relabeled(
-        &self,
-        tree: &impl Print,
-        link: &dyn Fn(DataType) -> Option<DataType>,
-    ) -> Result<String> {
-        let mut changed = Vec::new();
-        for (position, value) in &self.statement.rows.literals {
-            let Some((old, new)) = value
-                .data_type_hint()
-                .and_then(|old| Some((old, link(old)?)))
-            else {
-                continue;
-            };
-            let row = nodedb_types::row::encode(std::slice::from_ref(value), &[old])?;
-            let same = nodedb_types::row::RowView::new(&row)?
-                .column(0, &new)?
-                .to_owned();
-            let (mut before, mut after) = (String::new(), String::new());
-            text::format(value, &mut before);
-            text::format(&same, &mut after);
-            if before != after {
-                let position = match *position {
-                    0 => self.only_unnoted(tree, &before).unwrap_or(0),
-                    known => known,
-                };
-                changed.push((position, after));
-            }
-        }
-        let mut written = Vec::new();
-        let text = Edits::default().text_with(tree, &mut |part| {
-            let literal = match part {
-                ast::Expr::Value(literal) => literal,
-                ast::Expr::TypedString(typed) => &typed.value,
-                _ => return None,
-            };
-            let position = self
-                .position(literal.span)
-                .filter(|_| string_value(&literal.value).is_ok())?;
-            let (_, new) = changed.iter().find(|(at, _)| *at == position)?;
-            written.push(position);
-            let value = ast::Value::SingleQuotedString(new.clone()).with_empty_span();
-            Some(match part {
-                ast::Expr::TypedString(typed) => ast::Expr::TypedString(ast::TypedString {
-                    value,
-                    ..typed.clone()
-                }),
-                _ => ast::Expr::Value(value),
-            })
-        });
-        match changed
-            .iter()
-            .all(|(position, _)| written.contains(position))
+/// The position of the only string literal with this text that was not noted. A literal in `ROW(…)` or in a branch
+/// of `UNION` is text at first, and has no position any more when it gets its type.
+fn only_unnoted(binder: &Binder<'_>, tree: &impl Print, text: &str) -> Option<u32> {
+    let mut found = Vec::new();
+    Edits::default().text_with(tree, &mut |part| {
+        if let ast::Expr::Value(literal) = part
+            && string_value(&literal.value).is_ok_and(|own| own == text)
         {
-            true if changed.is_empty() => Ok(self.context.text.to_owned()),
-            true => Ok(text),
-            false => Err(Failure::unsupported(
-                "this change of a value that is used in a stored definition",
-            )
-            .with_detail(format!("The definition is {}.", self.context.text))
-            .with_hint("Cast the value to its type in that definition.")),
+            found.extend(binder.position(literal.span));
         }
+        None
+    });
+    found.retain(|at| {
+        binder
+            .statement
+            .rows
+            .literals
+            .iter()
+            .all(|(noted, _)| noted != at)
+    });
+    found.first().copied().filter(|_| found.len() == 1)
+}
+
+fn relabeled(
+    binder: &Binder<'_>,
+    tree: &impl Print,
+    link: &dyn Fn(DataType) -> Option<DataType>,
+) -> Result<String> {
+    let mut changed = Vec::new();
+    for (position, value) in &binder.statement.rows.literals {
+        let Some((old, new)) = value
+            .data_type_hint()
+            .and_then(|old| Some((old, link(old)?)))
+        else {
+            continue;
+        };
+        let row = nodedb_types::row::encode(std::slice::from_ref(value), &[old])?;
+        let same = nodedb_types::row::RowView::new(&row)?
+            .column(0, &new)?
+            .to_owned();
+        let (mut before, mut after) = (String::new(), String::new());
+        text::format(value, &mut before);
+        text::format(&same, &mut after);
+        if before != after {
+            let position = match *position {
+                0 => only_unnoted(binder, tree, &before).unwrap_or(0),
+                known => known,
+            };
+            changed.push((position, after));
+        }
+    }
+    let mut written = Vec::new();
+    let text = Edits::default().text_with(tree, &mut |part| {
+        let literal = match part {
+            ast::Expr::Value(literal) => literal,
+            ast::Expr::TypedString(typed) => &typed.value,
+            _ => return None,
+        };
+        let position = binder
+            .position(literal.span)
+            .filter(|_| string_value(&literal.value).is_ok())?;
+        let (_, new) = changed.iter().find(|(at, _)| *at == position)?;
+        written.push(position);
+        let value = ast::Value::SingleQuotedString(new.clone()).with_empty_span();
+        Some(match part {
+            ast::Expr::TypedString(typed) => ast::Expr::TypedString(ast::TypedString {
+                value,
+                ..typed.clone()
+            }),
+            _ => ast::Expr::Value(value),
+        })
+    });
+    match changed
+        .iter()
+        .all(|(position, _)| written.contains(position))
+    {
+        true if changed.is_empty() => Ok(binder.context.text.to_owned()),
+        true => Ok(text),
+        false => Err(Failure::unsupported(
+            "this change of a value that is used in a stored definition",
+        )
+        .with_detail(format!("The definition is {}.", binder.context.text))
+        .with_hint("Cast the value to its type in that definition.")),
     }
 }

@@ -14,140 +14,150 @@ use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::Binder;
-use super::resolve::string;
+use super::resolve::{self, string};
 
 const TEXT: DataType = DataType::Text(None);
 
-impl Binder<'_> {
-    fn formats(&self) -> Formats {
-        match self.source.has_default_formats {
-            true => Formats::default(),
-            false => self.context.session.style.formats,
-        }
+fn formats(binder: &Binder<'_>) -> Formats {
+    match binder.source.has_default_formats {
+        true => Formats::default(),
+        false => binder.context.session.style.formats,
     }
+}
 
-    pub(super) fn style(&self) -> Style {
-        Style {
-            zone: self.context.session.style.zone.clone(),
-            formats: self.formats(),
-        }
+pub(super) fn current(binder: &Binder<'_>) -> Style {
+    Style {
+        zone: binder.context.session.style.zone.clone(),
+        formats: formats(binder),
     }
+}
 
-    pub(super) fn in_default_formats<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
-        let before = std::mem::replace(&mut self.source.has_default_formats, true);
-        let bound = bind(self);
-        self.source.has_default_formats = before;
-        bound
-    }
+pub(super) fn in_default_formats<'a, T>(
+    binder: &mut Binder<'a>,
+    bind: impl FnOnce(&mut Binder<'a>) -> T,
+) -> T {
+    let before = std::mem::replace(&mut binder.source.has_default_formats, true);
+    let bound = bind(binder);
+    binder.source.has_default_formats = before;
+    bound
+}
 
-    /// Runs `bind` for the text of a view or policy that is already stored. Name resolutions are not recorded meanwhile.
-    pub(super) fn existing<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
-        let before = std::mem::replace(&mut self.source.is_existing, true);
-        let bound = self.unresolved(bind);
-        self.source.is_existing = before;
-        bound
-    }
+/// Runs `bind` for the text of a view or policy that is already stored. Name resolutions are not recorded meanwhile.
+pub(super) fn existing<'a, T>(
+    binder: &mut Binder<'a>,
+    bind: impl FnOnce(&mut Binder<'a>) -> T,
+) -> T {
+    let before = std::mem::replace(&mut binder.source.is_existing, true);
+    let bound = resolve::unresolved(binder, bind);
+    binder.source.is_existing = before;
+    bound
+}
 
-    /// Parses a literal as type `of`. `position` is its position in the SQL text, or 0 if unknown.
-    ///
-    /// Literals in stored definitions are always read in UTC and the default formats. So a session-dependent literal in a
-    /// new definition is rewritten in ISO form with its offset. Fails with 0A000 if the literal cannot be rewritten and
-    /// would change its value.
-    pub(super) fn read_literal(
-        &mut self,
-        text: &str,
-        position: u32,
-        of: DataType,
-    ) -> Result<Value> {
-        let in_zone = |zone| parse_in(text, &of, &Style::in_zone(zone));
-        let is_stored = self.source.is_stored;
-        // Outside of a query or a write, a stored definition may be a new one that is being checked.
-        let may_be_new = self.definition.is_row_expression()
-            || self.definition.is_resolving()
-            || is_stored && !self.statement.effects.is_statement;
-        if self.source.is_existing || !may_be_new {
-            return match is_stored || self.is_in_resolved_body() {
-                true => in_zone(TimeZone::default()),
-                false => parse_in(text, &of, &self.style()),
-            };
-        }
-        let style = &self.context.session.style;
-        let has_zone = of.has_time_zone() || of == TIMETZ;
-        if !has_zone && !style.formats.change_input(of) {
-            return parse_in(text, &of, style);
-        }
-        let (own, stored) = (parse_in(text, &of, style), in_zone(TimeZone::default()));
-        let is_same = own.as_ref().ok() == stored.as_ref().ok();
-        if is_same && stored.as_ref().ok() == in_zone(TimeZone::of_offset(3600)).as_ref().ok() {
-            return own;
-        }
-        let is_replaced = own.as_ref().is_ok_and(|value| {
-            let mut fixed = String::new();
-            format_in(value, &Style::in_zone(style.zone.clone()), &mut fixed);
-            self.definition
-                .resolver_mut()
-                .is_some_and(|resolver| resolver.replace_literal(text, position, string(&fixed)))
-        });
-        if is_same || is_replaced {
-            return own;
-        }
-        let what = format!(
-            "in a definition, the literal '{text}', which depends on TimeZone, DateStyle or IntervalStyle,"
-        );
-        Err(Failure::unsupported(what)
-            .with_hint("Write it in the form of ISO 8601, with the offset of its time zone."))
-    }
-
-    /// Builds a function call, inserting the session's style (its time zone and output formats) as the second argument.
-    pub(super) fn call_in_style(
-        &self,
-        function: &'static Function,
-        mut arguments: Vec<Expr>,
-        returns: DataType,
-    ) -> Expr {
-        arguments.insert(1, Expr::Constant(Value::Text(self.style().name()), TEXT));
-        super::record::call(function, arguments, returns)
-    }
-
-    /// Builds a cast that uses session formats such as `DateStyle`. If the formats do not affect this cast, returns the
-    /// operand unchanged as the inner `Err`.
-    pub(super) fn cast_in_formats(
-        &mut self,
-        e: Expr,
-        to: DataType,
-        explicit: bool,
-    ) -> Result<std::result::Result<Expr, Expr>> {
-        let (from, formats) = (plain(e.data_type()), self.formats());
-        let is_texts = |of| matches!(of, DataType::Array(Element::Text(_)));
-        let is_record = |of: DataType| matches!(of.element_or_self(), DataType::Record(_));
-        let text = if plain(to) == TEXT && formats.change_output(from) {
-            self.call_in_style(&TEXT_IN_STYLE, vec![e], TEXT)
-        } else if is_texts(to) && formats.change_output(from) {
-            // The text of an array is that of the array of its elements' texts.
-            self.call_in_style(&TEXT_IN_STYLE, vec![e], TEXT)
-        } else if (from == TEXT || is_texts(from) && !is_record(to)) && formats.change_input(to) {
-            // A time without an offset needs the present date, which the cast in a zone has.
-            if to == TIMETZ {
-                return Ok(Err(e));
-            }
-            let text = self.convert(e, TEXT, true)?;
-            return Ok(Ok(self.call_in_style(&READ_IN_STYLE, vec![text], to)));
-        } else {
-            return Ok(Err(e));
+/// Parses a literal as type `of`. `position` is its position in the SQL text, or 0 if unknown.
+///
+/// Literals in stored definitions are always read in UTC and the default formats. So a session-dependent literal in a
+/// new definition is rewritten in ISO form with its offset. Fails with 0A000 if the literal cannot be rewritten and
+/// would change its value.
+pub(super) fn read_literal(
+    binder: &mut Binder<'_>,
+    text: &str,
+    position: u32,
+    of: DataType,
+) -> Result<Value> {
+    let in_zone = |zone| parse_in(text, &of, &Style::in_zone(zone));
+    let is_stored = binder.source.is_stored;
+    // Outside of a query or a write, a stored definition may be a new one that is being checked.
+    let may_be_new = binder.definition.is_row_expression()
+        || binder.definition.is_resolving()
+        || is_stored && !binder.statement.effects.is_statement;
+    if binder.source.is_existing || !may_be_new {
+        return match is_stored || binder.is_in_resolved_body() {
+            true => in_zone(TimeZone::default()),
+            false => parse_in(text, &of, &current(binder)),
         };
-        self.convert(text, to, explicit).map(Ok)
     }
+    let style = &binder.context.session.style;
+    let has_zone = of.has_time_zone() || of == TIMETZ;
+    if !has_zone && !style.formats.change_input(of) {
+        return parse_in(text, &of, style);
+    }
+    let (own, stored) = (parse_in(text, &of, style), in_zone(TimeZone::default()));
+    let is_same = own.as_ref().ok() == stored.as_ref().ok();
+    if is_same && stored.as_ref().ok() == in_zone(TimeZone::of_offset(3600)).as_ref().ok() {
+        return own;
+    }
+    let is_replaced = own.as_ref().is_ok_and(|value| {
+        let mut fixed = String::new();
+        format_in(value, &Style::in_zone(style.zone.clone()), &mut fixed);
+        binder
+            .definition
+            .resolver_mut()
+            .is_some_and(|resolver| resolver.replace_literal(text, position, string(&fixed)))
+    });
+    if is_same || is_replaced {
+        return own;
+    }
+    let what = format!(
+        "in a definition, the literal '{text}', which depends on TimeZone, DateStyle or IntervalStyle,"
+    );
+    Err(Failure::unsupported(what)
+        .with_hint("Write it in the form of ISO 8601, with the offset of its time zone."))
+}
 
-    /// Wraps a function argument so that it is printed in the session's formats, such as `DateStyle`. Returns false, and
-    /// leaves the argument unchanged, if the formats do not affect its text.
-    pub(super) fn show_in_formats(&self, e: &mut Expr, is_json: bool) -> bool {
-        let of = e.data_type();
-        if !self.formats().change_output(of) {
-            return false;
+/// Builds a function call, inserting the session's style (its time zone and output formats) as the second argument.
+pub(super) fn call_in_style(
+    binder: &Binder<'_>,
+    function: &'static Function,
+    mut arguments: Vec<Expr>,
+    returns: DataType,
+) -> Expr {
+    arguments.insert(1, Expr::Constant(Value::Text(current(binder).name()), TEXT));
+    super::record::call(function, arguments, returns)
+}
+
+/// Builds a cast that uses session formats such as `DateStyle`. If the formats do not affect this cast, returns the
+/// operand unchanged as the inner `Err`.
+pub(super) fn cast_in_formats(
+    binder: &mut Binder<'_>,
+    e: Expr,
+    to: DataType,
+    explicit: bool,
+) -> Result<std::result::Result<Expr, Expr>> {
+    let (from, formats) = (plain(e.data_type()), formats(binder));
+    let is_texts = |of| matches!(of, DataType::Array(Element::Text(_)));
+    let is_record = |of: DataType| matches!(of.element_or_self(), DataType::Record(_));
+    let text = if plain(to) == TEXT && formats.change_output(from) {
+        call_in_style(binder, &TEXT_IN_STYLE, vec![e], TEXT)
+    } else if is_texts(to) && formats.change_output(from) {
+        // The text of an array is that of the array of its elements' texts.
+        call_in_style(binder, &TEXT_IN_STYLE, vec![e], TEXT)
+    } else if (from == TEXT || is_texts(from) && !is_record(to)) && formats.change_input(to) {
+        // A time without an offset needs the present date, which the cast in a zone has.
+        if to == TIMETZ {
+            return Ok(Err(e));
         }
-        let returns = type_in_style(of, &self.style(), is_json);
-        let given = std::mem::replace(e, Expr::bool(true));
-        *e = self.call_in_style(&SHOWN_IN_STYLE, vec![given, Expr::bool(is_json)], returns);
-        true
+        let text = binder.convert(e, TEXT, true)?;
+        return Ok(Ok(call_in_style(binder, &READ_IN_STYLE, vec![text], to)));
+    } else {
+        return Ok(Err(e));
+    };
+    binder.convert(text, to, explicit).map(Ok)
+}
+
+/// Wraps a function argument so that it is printed in the session's formats, such as `DateStyle`. Returns false, and
+/// leaves the argument unchanged, if the formats do not affect its text.
+pub(super) fn show_in_formats(binder: &Binder<'_>, e: &mut Expr, is_json: bool) -> bool {
+    let of = e.data_type();
+    if !formats(binder).change_output(of) {
+        return false;
     }
+    let returns = type_in_style(of, &current(binder), is_json);
+    let given = std::mem::replace(e, Expr::bool(true));
+    *e = call_in_style(
+        binder,
+        &SHOWN_IN_STYLE,
+        vec![given, Expr::bool(is_json)],
+        returns,
+    );
+    true
 }

@@ -12,6 +12,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::Binder;
 use super::name::{NamedColumn, NamedRelation};
+use super::state::Statement;
 
 pub(super) const CTID: &str = "ctid";
 pub(super) const TABLEOID: &str = "tableoid";
@@ -19,86 +20,86 @@ pub(super) const TABLEOID: &str = "tableoid";
 pub const INTERNAL_CTID: &str = "\0ctid";
 pub(super) const NAMES: [&str; 3] = [CTID, TABLEOID, INTERNAL_CTID];
 
-impl Binder<'_> {
-    /// Resolves the system column `name` in whichever of `relations` has it. `depth` is the depth of their scope.
-    pub(super) fn system_column(
-        &mut self,
-        relations: &[NamedRelation],
-        name: &str,
-        depth: usize,
-    ) -> Result<Option<Expr>> {
-        let name = if name == INTERNAL_CTID { CTID } else { name };
-        let listed =
-            |relation: &NamedRelation| relation.system.iter().find(|c| c.name == name).cloned();
-        let mut owners = relations
-            .iter()
-            .filter(|r| r.scan.is_some() || listed(r).is_some());
-        let Some(relation) = owners.next() else {
-            return Ok(None);
-        };
-        if owners.next().is_some() {
-            let message = format!("column reference \"{name}\" is ambiguous");
-            return Err(Failure::new(SqlState::AmbiguousColumn, message));
-        }
-        // It needs the privilege to read the whole table.
-        self.statement.permissions.names_all(&relation.columns);
-        let value = match (listed(relation), &relation.scan) {
-            (Some(column), _) => self.value_of(&column, depth > 0),
-            (None, Some(scan)) => self.of_scan(scan, name, depth > 0)?,
-            (None, None) => return Ok(None),
-        };
-        Ok(Some(value))
+/// Resolves the system column `name` in whichever of `relations` has it. `depth` is the depth of their scope.
+pub(super) fn find(
+    binder: &mut Binder<'_>,
+    relations: &[NamedRelation],
+    name: &str,
+    depth: usize,
+) -> Result<Option<Expr>> {
+    let name = if name == INTERNAL_CTID { CTID } else { name };
+    let listed =
+        |relation: &NamedRelation| relation.system.iter().find(|c| c.name == name).cloned();
+    let mut owners = relations
+        .iter()
+        .filter(|r| r.scan.is_some() || listed(r).is_some());
+    let Some(relation) = owners.next() else {
+        return Ok(None);
+    };
+    if owners.next().is_some() {
+        let message = format!("column reference \"{name}\" is ambiguous");
+        return Err(Failure::new(SqlState::AmbiguousColumn, message));
     }
+    // It needs the privilege to read the whole table.
+    binder.statement.permissions.names_all(&relation.columns);
+    let value = match (listed(relation), &relation.scan) {
+        (Some(column), _) => binder.value_of(&column, depth > 0),
+        (None, Some(scan)) => of_scan(binder, scan, name, depth > 0)?,
+        (None, None) => return Ok(None),
+    };
+    Ok(Some(value))
+}
 
-    /// The value of a system column in the rows of a scan.
-    pub(super) fn of_scan(&mut self, scan: &Scan, name: &str, outer: bool) -> Result<Expr> {
-        let id = Expr::Column {
-            id: scan.identity[0],
+/// The value of a system column in the rows of a scan.
+pub(super) fn of_scan(
+    binder: &mut Binder<'_>,
+    scan: &Scan,
+    name: &str,
+    outer: bool,
+) -> Result<Expr> {
+    let id = Expr::Column {
+        id: scan.identity[0],
+        data_type: DataType::Int8,
+        outer,
+    };
+    let position = Expr::Call {
+        function: &TID_OF_ROW,
+        arguments: vec![id],
+        returns: TID,
+    };
+    if name == CTID {
+        return Ok(position);
+    }
+    if let Some(tree) = &scan.partitions {
+        let oid = Expr::Column {
+            id: tree.oid,
             data_type: DataType::Int8,
             outer,
         };
-        let position = Expr::Call {
-            function: &TID_OF_ROW,
-            arguments: vec![id],
-            returns: TID,
-        };
-        if name == CTID {
-            return Ok(position);
-        }
-        if let Some(tree) = &scan.partitions {
-            let oid = Expr::Column {
-                id: tree.oid,
-                data_type: DataType::Int8,
-                outer,
-            };
-            return self.call("oid", vec![oid], sqlparser::tokenizer::Span::empty());
-        }
-        // An outer join makes it NULL.
-        let oid = Expr::Constant(Value::Int8(table_oid(&scan.collection)), DataType::Int8);
-        let oid = Expr::Case {
-            branches: vec![(
-                Expr::IsNull(Box::new(position)),
-                Expr::Constant(Value::Null, DataType::Int8),
-            )],
-            otherwise: Box::new(oid),
-            data_type: DataType::Int8,
-        };
-        self.call("oid", vec![oid], sqlparser::tokenizer::Span::empty())
+        return binder.call("oid", vec![oid], sqlparser::tokenizer::Span::empty());
     }
+    // An outer join makes it NULL.
+    let oid = Expr::Constant(Value::Int8(table_oid(&scan.collection)), DataType::Int8);
+    let oid = Expr::Case {
+        branches: vec![(
+            Expr::IsNull(Box::new(position)),
+            Expr::Constant(Value::Null, DataType::Int8),
+        )],
+        otherwise: Box::new(oid),
+        data_type: DataType::Int8,
+    };
+    binder.call("oid", vec![oid], sqlparser::tokenizer::Span::empty())
+}
 
-    /// Allocates a column for `ctid` or `tableoid`, for a relation that computes the value itself.
-    pub(super) fn new_system_column(&mut self, name: &str) -> NamedColumn {
-        let id = self.column_id();
-        if name == TABLEOID {
-            self.statement
-                .columns
-                .catalog_types
-                .insert(id, CatalogType::Oid);
-        }
-        NamedColumn {
-            name: name.to_owned(),
-            id,
-            data_type: if name == CTID { TID } else { DataType::Int8 },
-        }
+/// Allocates a column for `ctid` or `tableoid`, for a relation that computes the value itself.
+pub(super) fn new_system_column(statement: &mut Statement, name: &str) -> NamedColumn {
+    let id = statement.column_id();
+    if name == TABLEOID {
+        statement.columns.catalog_types.insert(id, CatalogType::Oid);
+    }
+    NamedColumn {
+        name: name.to_owned(),
+        id,
+        data_type: if name == CTID { TID } else { DataType::Int8 },
     }
 }

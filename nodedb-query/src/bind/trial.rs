@@ -9,7 +9,7 @@ use nodedb_expr::expr::fold::Given;
 use nodedb_expr::expr::{Expr, eval};
 use nodedb_types::{Collection, Result};
 
-use super::Binder;
+use super::{Binder, define};
 use crate::context::BindContext;
 
 /// A dry run of the expression that computes a column's new value from the existing rows. It counts the rows that would
@@ -34,8 +34,8 @@ impl Trial {
         environment: &Environment,
     ) -> Result<Trial> {
         let mut binder = Binder::new(context, &[]);
-        let (scan, relation) = binder.scan_of(collection)?;
-        let bound = binder.over(collection, &relation, text)?;
+        let (scan, relation) = define::scan_of(&mut binder, collection)?;
+        let bound = define::over(&mut binder, collection, &relation, text)?;
         let bound = binder.assigned(changed, target, bound)?;
         let bound = Given::new(&[], environment).fold(bound)?;
         let mut reads = Vec::new();

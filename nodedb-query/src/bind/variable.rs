@@ -16,9 +16,10 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast::{self, Ident};
 use sqlparser::tokenizer::Span;
 
-use super::Binder;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, fold_case};
+use super::state::Statement;
+use super::{Binder, registry};
 
 /// The variables that a statement can name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -171,203 +172,213 @@ pub fn no_record_field(name: &str, field: &str) -> Failure {
     Failure::new(SqlState::UndefinedColumn, message)
 }
 
-impl Binder<'_> {
-    /// Runs `bind` with the routine's variables hidden. Stored definitions must not see them.
-    pub(super) fn without_variables<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
-        let variables = self.statement.variables.in_scope.take();
-        let was_stored = std::mem::replace(&mut self.source.is_stored, true);
-        let bound = bind(self);
-        self.source.is_stored = was_stored;
-        self.statement.variables.in_scope = variables;
-        bound
-    }
+/// Runs `bind` with the routine's variables hidden. Stored definitions must not see them.
+pub(super) fn without_variables<'a, T>(
+    binder: &mut Binder<'a>,
+    bind: impl FnOnce(&mut Binder<'a>) -> T,
+) -> T {
+    let variables = binder.statement.variables.in_scope.take();
+    let was_stored = std::mem::replace(&mut binder.source.is_stored, true);
+    let bound = bind(binder);
+    binder.source.is_stored = was_stored;
+    binder.statement.variables.in_scope = variables;
+    bound
+}
 
-    pub(super) fn is_variable(&self, parts: &[String]) -> bool {
-        let variables = self.statement.variables.in_scope.as_ref();
-        variables.is_some_and(|all| all.find(parts).is_some())
-    }
+pub(super) fn is_variable(statement: &Statement, parts: &[String]) -> bool {
+    let variables = statement.variables.in_scope.as_ref();
+    variables.is_some_and(|all| all.find(parts).is_some())
+}
 
-    /// Resolves a name as a routine variable. Returns `None` if the name should be resolved as a column instead.
-    pub(super) fn variable(&mut self, written: &[Ident]) -> Result<Option<Expr>> {
-        let Some(variables) = self.statement.variables.in_scope.clone() else {
-            return Ok(None);
-        };
-        let parts: Vec<String> = written.iter().map(fold_case).collect();
-        let Some((variable, field)) = variables.find(&parts) else {
-            return Ok(None);
-        };
-        // Any name can be a field of a document, so only declared columns compete with a variable.
-        if !self.has_column(&parts) {
-            self.note_variable(written, variable, field.is_some());
-            return self.variable_value(variable, field).map(Some);
-        }
-        let exists = match (variable.fields(), field) {
-            (Ok(fields), Some(field)) => fields.iter().any(|known| known.name == field),
-            _ => true,
-        };
-        match variables.conflict {
-            _ if !exists => Ok(None),
-            Conflict::UseColumn => Ok(None),
-            Conflict::UseVariable => self.variable_value(variable, field).map(Some),
-            Conflict::Error => {
-                let message = format!("column reference \"{}\" is ambiguous", parts.join("."));
-                Err(Failure::new(SqlState::AmbiguousColumn, message)
-                    .with_detail("It could refer to either a PL/pgSQL variable or a table column."))
-            }
-        }
+/// Resolves a name as a routine variable. Returns `None` if the name should be resolved as a column instead.
+pub(super) fn reference(binder: &mut Binder<'_>, written: &[Ident]) -> Result<Option<Expr>> {
+    let Some(variables) = binder.statement.variables.in_scope.clone() else {
+        return Ok(None);
+    };
+    let parts: Vec<String> = written.iter().map(fold_case).collect();
+    let Some((variable, field)) = variables.find(&parts) else {
+        return Ok(None);
+    };
+    // Any name can be a field of a document, so only declared columns compete with a variable.
+    if !binder.has_column(&parts) {
+        note_variable(binder, written, variable, field.is_some());
+        return variable_value(binder, variable, field).map(Some);
     }
-
-    /// In a stored body, an argument gets its routine's name where a later column could hide it.
-    fn note_variable(&mut self, written: &[Ident], variable: &Variable, has_field: bool) {
-        let has_relations = self
-            .levels
-            .scopes
-            .iter()
-            .any(|scope| !scope.relations.is_empty());
-        let is_bare = written.len() == 1 + usize::from(has_field);
-        if let (Some(resolver), Some(label)) = (self.definition.resolver_mut(), &variable.label)
-            && resolver.qualifies_public
-            && has_relations
-            && is_bare
-        {
-            let parts = vec![nodedb_sql::name::ident(label), written[0].clone()];
-            resolver.edits.names.insert(written[0].span.start, parts);
+    let exists = match (variable.fields(), field) {
+        (Ok(fields), Some(field)) => fields.iter().any(|known| known.name == field),
+        _ => true,
+    };
+    match variables.conflict {
+        _ if !exists => Ok(None),
+        Conflict::UseColumn => Ok(None),
+        Conflict::UseVariable => variable_value(binder, variable, field).map(Some),
+        Conflict::Error => {
+            let message = format!("column reference \"{}\" is ambiguous", parts.join("."));
+            Err(Failure::new(SqlState::AmbiguousColumn, message)
+                .with_detail("It could refer to either a PL/pgSQL variable or a table column."))
         }
     }
+}
 
-    /// Resolves `$n` as a routine variable. Returns `None` outside a routine.
-    pub(super) fn numbered_variable(&mut self, name: &str) -> Result<Option<Expr>> {
-        let Some(variables) = self.statement.variables.in_scope.clone() else {
-            return Ok(None);
-        };
-        let parts = [name.to_owned()];
-        let Some((variable, _)) = variables.find(&parts) else {
-            let message = format!("there is no parameter {name}");
-            return Err(Failure::new(SqlState::UndefinedParameter, message));
-        };
-        self.variable_value(variable, None).map(Some)
+/// In a stored body, an argument gets its routine's name where a later column could hide it.
+fn note_variable(binder: &mut Binder<'_>, written: &[Ident], variable: &Variable, has_field: bool) {
+    let has_relations = binder
+        .levels
+        .scopes
+        .iter()
+        .any(|scope| !scope.relations.is_empty());
+    let is_bare = written.len() == 1 + usize::from(has_field);
+    if let (Some(resolver), Some(label)) = (binder.definition.resolver_mut(), &variable.label)
+        && resolver.qualifies_public
+        && has_relations
+        && is_bare
+    {
+        let parts = vec![nodedb_sql::name::ident(label), written[0].clone()];
+        resolver.edits.names.insert(written[0].span.start, parts);
     }
+}
 
-    /// Expands `[label.]name.*` to the fields of a record variable. Returns `None` if the name is a relation or not a
-    /// record variable.
-    pub(super) fn variable_fields(
-        &mut self,
-        label: Option<&str>,
-        name: &str,
-    ) -> Result<Option<Vec<(String, Expr)>>> {
-        let variables = self.statement.variables.in_scope.clone();
-        let Some(variables) = variables.filter(|_| self.relation_in_scope(label, name).is_none())
-        else {
-            return Ok(None);
-        };
-        let parts: Vec<String> = label.into_iter().chain([name]).map(str::to_owned).collect();
-        let Some((variable, None)) = variables.find(&parts) else {
-            return Ok(None);
-        };
-        if !matches!(variable.shape, Shape::Value(DataType::Record(_))) {
-            return Ok(None);
+/// Resolves `$n` as a routine variable. Returns `None` outside a routine.
+pub(super) fn numbered(binder: &mut Binder<'_>, name: &str) -> Result<Option<Expr>> {
+    let Some(variables) = binder.statement.variables.in_scope.clone() else {
+        return Ok(None);
+    };
+    let parts = [name.to_owned()];
+    let Some((variable, _)) = variables.find(&parts) else {
+        let message = format!("there is no parameter {name}");
+        return Err(Failure::new(SqlState::UndefinedParameter, message));
+    };
+    variable_value(binder, variable, None).map(Some)
+}
+
+/// Expands `[label.]name.*` to the fields of a record variable. Returns `None` if the name is a relation or not a
+/// record variable.
+pub(super) fn fields_of(
+    binder: &mut Binder<'_>,
+    label: Option<&str>,
+    name: &str,
+) -> Result<Option<Vec<(String, Expr)>>> {
+    let variables = binder.statement.variables.in_scope.clone();
+    let Some(variables) = variables.filter(|_| binder.relation_in_scope(label, name).is_none())
+    else {
+        return Ok(None);
+    };
+    let parts: Vec<String> = label.into_iter().chain([name]).map(str::to_owned).collect();
+    let Some((variable, None)) = variables.find(&parts) else {
+        return Ok(None);
+    };
+    if !matches!(variable.shape, Shape::Value(DataType::Record(_))) {
+        return Ok(None);
+    }
+    let field = |(at, field): (usize, &Field)| {
+        let value = parameter_for(binder, variable.slot, Some(at), field.data_type);
+        (field.name.clone(), value)
+    };
+    Ok(Some(
+        variable.fields()?.iter().enumerate().map(field).collect(),
+    ))
+}
+
+pub(super) fn is_transition_table(statement: &Statement, name: &str) -> bool {
+    is_variable(statement, &[table_variable(name)])
+}
+
+/// The transition table of this name, if there is one.
+pub(super) fn transition_table(
+    binder: &mut Binder<'_>,
+    name: &str,
+    alias: Option<&ast::TableAlias>,
+) -> Result<Option<(Rel, NamedRelation)>> {
+    if !is_transition_table(&binder.statement, name) {
+        return Ok(None);
+    }
+    let ast::Statement::Query(query) =
+        sql!("SELECT * FROM unnest({})", Sql::name(&table_variable(name))).tree()?
+    else {
+        return Err(Failure::internal("a template is no query"));
+    };
+    let query = binder.seeing(0, |binder| binder.query(&query))?;
+    let columns = query.columns.iter().map(|(id, column)| NamedColumn {
+        name: column.name.clone(),
+        id: *id,
+        data_type: column.data_type,
+    });
+    let relation = named(name.to_owned(), columns.collect(), alias)?;
+    Ok(Some((query.rel, relation)))
+}
+
+/// Whether an expression is an array whose subscripts start at 0.
+pub(super) fn starts_at_zero(statement: &Statement, e: &Expr) -> bool {
+    matches!(e, Expr::Parameter(index, _) if statement.variables.from_zero == Some(*index))
+}
+
+/// Binds a call that returns a subscript of a zero-based array (`TG_ARGV`), such as `array_position`. Subtracts 1 from
+/// the usual result.
+pub(super) fn position_from_zero(
+    binder: &mut Binder<'_>,
+    name: &str,
+    arguments: Vec<Expr>,
+    span: Span,
+) -> Result<Expr> {
+    if arguments.len() > 2 {
+        return Err(Failure::unsupported("a search in TG_ARGV from a position"));
+    }
+    let from_zero = binder.statement.variables.from_zero.take();
+    let from_one = binder.call(name, arguments, span);
+    binder.statement.variables.from_zero = from_zero;
+    let one = Expr::Constant(Value::Int4(1), DataType::Int4);
+    binder.call("-", vec![from_one?, one], span)
+}
+
+fn variable_value(
+    binder: &mut Binder<'_>,
+    variable: &Variable,
+    field: Option<&str>,
+) -> Result<Expr> {
+    let slot = variable.slot;
+    match (variable.shape, field) {
+        (_, Some(field)) => {
+            let fields = variable.fields()?;
+            let at = fields.iter().position(|known| known.name == field);
+            let at = at.ok_or_else(|| no_record_field(&variable.name, field))?;
+            Ok(parameter_for(binder, slot, Some(at), fields[at].data_type))
         }
-        let field = |(at, field): (usize, &Field)| {
-            let value = self.parameter_for(variable.slot, Some(at), field.data_type);
-            (field.name.clone(), value)
-        };
-        Ok(Some(
-            variable.fields()?.iter().enumerate().map(field).collect(),
-        ))
-    }
-
-    pub(super) fn is_transition_table(&self, name: &str) -> bool {
-        self.is_variable(&[table_variable(name)])
-    }
-
-    /// The transition table of this name, if there is one.
-    pub(super) fn transition_table(
-        &mut self,
-        name: &str,
-        alias: Option<&ast::TableAlias>,
-    ) -> Result<Option<(Rel, NamedRelation)>> {
-        if !self.is_transition_table(name) {
-            return Ok(None);
+        (Shape::Value(data_type), None) => Ok(parameter_for(binder, slot, None, data_type)),
+        (Shape::TriggerArguments, None) => {
+            let texts = parameter_for(binder, slot, None, DataType::Array(Element::Text(None)));
+            binder.statement.variables.from_zero = binder
+                .statement
+                .variables
+                .uses
+                .iter()
+                .position(|used| used.slot == slot);
+            Ok(texts)
         }
-        let ast::Statement::Query(query) =
-            sql!("SELECT * FROM unnest({})", Sql::name(&table_variable(name))).tree()?
-        else {
-            return Err(Failure::internal("a template is no query"));
-        };
-        let query = self.seeing(0, |binder| binder.query(&query))?;
-        let columns = query.columns.iter().map(|(id, column)| NamedColumn {
-            name: column.name.clone(),
-            id: *id,
-            data_type: column.data_type,
-        });
-        let relation = named(name.to_owned(), columns.collect(), alias)?;
-        Ok(Some((query.rel, relation)))
-    }
-
-    /// Whether an expression is an array whose subscripts start at 0.
-    pub(super) fn starts_at_zero(&self, e: &Expr) -> bool {
-        matches!(e, Expr::Parameter(index, _) if self.statement.variables.from_zero == Some(*index))
-    }
-
-    /// Binds a call that returns a subscript of a zero-based array (`TG_ARGV`), such as `array_position`. Subtracts 1 from
-    /// the usual result.
-    pub(super) fn position_from_zero(
-        &mut self,
-        name: &str,
-        arguments: Vec<Expr>,
-        span: Span,
-    ) -> Result<Expr> {
-        if arguments.len() > 2 {
-            return Err(Failure::unsupported("a search in TG_ARGV from a position"));
-        }
-        let from_zero = self.statement.variables.from_zero.take();
-        let from_one = self.call(name, arguments, span);
-        self.statement.variables.from_zero = from_zero;
-        let one = Expr::Constant(Value::Int4(1), DataType::Int4);
-        self.call("-", vec![from_one?, one], span)
-    }
-
-    fn variable_value(&mut self, variable: &Variable, field: Option<&str>) -> Result<Expr> {
-        let slot = variable.slot;
-        match (variable.shape, field) {
-            (_, Some(field)) => {
-                let fields = variable.fields()?;
-                let at = fields.iter().position(|known| known.name == field);
-                let at = at.ok_or_else(|| no_record_field(&variable.name, field))?;
-                Ok(self.parameter_for(slot, Some(at), fields[at].data_type))
-            }
-            (Shape::Value(data_type), None) => Ok(self.parameter_for(slot, None, data_type)),
-            (Shape::TriggerArguments, None) => {
-                let texts = self.parameter_for(slot, None, DataType::Array(Element::Text(None)));
-                self.statement.variables.from_zero = self
-                    .statement
-                    .variables
-                    .uses
-                    .iter()
-                    .position(|used| used.slot == slot);
-                Ok(texts)
-            }
-            (Shape::Registered(registry), None) => {
-                let name = self.parameter_for(slot, None, DataType::Text(None));
-                self.registered(name, registry)
-            }
+        (Shape::Registered(registry), None) => {
+            let name = parameter_for(binder, slot, None, DataType::Text(None));
+            registry::registered(binder, name, registry)
         }
     }
+}
 
-    fn parameter_for(&mut self, slot: usize, field: Option<usize>, data_type: DataType) -> Expr {
-        let data_type = data_type.unrounded();
-        self.pin_type(data_type);
-        let (uses, wanted) = (
-            &mut self.statement.variables.uses,
-            VariableUse { slot, field },
-        );
-        budget::spend(uses.len());
-        let known = uses.iter().position(|used| *used == wanted);
-        let index = known.unwrap_or(uses.len());
-        if known.is_none() {
-            uses.push(wanted);
-            self.statement.parameters.types.push(Some(data_type));
-        }
-        Expr::Parameter(index, data_type)
+fn parameter_for(
+    binder: &mut Binder<'_>,
+    slot: usize,
+    field: Option<usize>,
+    data_type: DataType,
+) -> Expr {
+    let data_type = data_type.unrounded();
+    binder.pin_type(data_type);
+    let (uses, wanted) = (
+        &mut binder.statement.variables.uses,
+        VariableUse { slot, field },
+    );
+    budget::spend(uses.len());
+    let known = uses.iter().position(|used| *used == wanted);
+    let index = known.unwrap_or(uses.len());
+    if known.is_none() {
+        uses.push(wanted);
+        binder.statement.parameters.types.push(Some(data_type));
     }
+    Expr::Parameter(index, data_type)
 }

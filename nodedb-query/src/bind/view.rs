@@ -10,11 +10,12 @@ use nodedb_types::schema::View;
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast;
 
-use super::Binder;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation};
-use super::resolution::view_resolutions;
+use super::resolution::{self, view_resolutions};
 use super::resolve::Resolver;
+use super::state::Source;
+use super::{Binder, registry, style};
 use crate::context::BindContext;
 
 /// Builds a view from a query, with its names resolved. The view's id is not set yet. `names` are the explicit names of its
@@ -26,7 +27,7 @@ pub fn view_of(
     context: &BindContext<'_>,
 ) -> Result<View> {
     for qualifies_from in [Some(1), None] {
-        let mut binder = Binder::recording(context);
+        let mut binder = resolution::recording(context);
         binder.definition.begin().resolver = Some(Resolver::qualifying(qualifies_from));
         let columns = columns_of(&mut binder, query, names)?;
         stored_query(query)?;
@@ -57,7 +58,7 @@ fn columns_of(
 ) -> Result<Vec<(String, DataType)>> {
     let bound = binder.query(query)?;
     binder.check_markers()?;
-    let bound = binder.show_names(bound)?;
+    let bound = registry::show_names(binder, bound)?;
     if !binder.statement.parameters.types.is_empty() {
         let message = "there is no parameter $1";
         return Err(Failure::new(SqlState::UndefinedParameter, message));
@@ -83,113 +84,104 @@ fn columns_of(
 pub fn view_types(view: &Arc<View>, context: &BindContext<'_>) -> Result<Vec<DataType>> {
     let mut binder = Binder::new(context, &[]);
     binder.definition.begin().is_view = true;
-    let bound = binder.query_of_view(view)?;
-    let bound = binder.show_names(bound)?;
+    let bound = query_of_view(&mut binder, view)?;
+    let bound = registry::show_names(&mut binder, bound)?;
     Ok(bound.columns.iter().map(|(_, c)| c.data_type).collect())
 }
 
-impl Binder<'_> {
-    pub(super) fn query_of_view(&mut self, view: &Arc<View>) -> Result<Query> {
-        let query = parse::query(&view.query)?;
-        self.in_view(view, |binder| binder.query(&query))
-    }
+pub(super) fn query_of_view(binder: &mut Binder<'_>, view: &Arc<View>) -> Result<Query> {
+    let query = parse::query(&view.query)?;
+    in_view(binder, view, |binder| binder.query(&query))
+}
 
-    /// Runs `bind` in the context of a view's query. Nothing from the statement that references the view is in scope.
-    pub(super) fn in_view<T>(
-        &mut self,
-        view: &Arc<View>,
-        bind: impl FnOnce(&mut Self) -> Result<T>,
-    ) -> Result<T> {
-        let ctes = std::mem::take(&mut self.levels.ctes);
-        let reads = std::mem::take(&mut self.source.reads);
-        let path = std::mem::take(&mut self.source.path);
-        let policy_reads = self.source.policy_reads.take();
-        let lends =
-            usize::from(!view.options.is_invoker() && !view.access.is_owned_by(&self.who()));
-        self.statement.effects.lending_views += lends;
-        self.statement.effects.hides_rows |= lends > 0 && view.options.is_barrier();
-        self.note_owner(&view.access, &view.name);
-        self.statement
-            .effects
-            .view
-            .get_or_insert_with(|| view.name.clone());
-        let around = self.source.view.replace(view.clone());
-        let bind = |binder: &mut Self| binder.seeing(0, bind);
-        let bound = self.existing(|binder| binder.nested(bind));
-        self.source.view = around;
-        self.statement.effects.lending_views -= lends;
-        self.source.policy_reads = policy_reads;
-        self.source.path = path;
-        self.source.reads = reads;
-        self.levels.ctes = ctes;
-        bound
-    }
+/// Runs `bind` in the context of a view's query. Nothing from the statement that references the view is in scope.
+pub(super) fn in_view<'a, T>(
+    binder: &mut Binder<'a>,
+    view: &Arc<View>,
+    bind: impl FnOnce(&mut Binder<'a>) -> Result<T>,
+) -> Result<T> {
+    let ctes = std::mem::take(&mut binder.levels.ctes);
+    let reads = std::mem::take(&mut binder.source.reads);
+    let path = std::mem::take(&mut binder.source.path);
+    let policy_reads = binder.source.policy_reads.take();
+    let lends = usize::from(!view.options.is_invoker() && !view.access.is_owned_by(&binder.who()));
+    binder.statement.effects.lending_views += lends;
+    binder.statement.effects.hides_rows |= lends > 0 && view.options.is_barrier();
+    binder.note_owner(&view.access, &view.name);
+    binder
+        .statement
+        .effects
+        .view
+        .get_or_insert_with(|| view.name.clone());
+    let around = binder.source.view.replace(view.clone());
+    let bind = |binder: &mut Binder<'a>| binder.seeing(0, bind);
+    let bound = style::existing(binder, |binder| binder.nested(bind));
+    binder.source.view = around;
+    binder.statement.effects.lending_views -= lends;
+    binder.source.policy_reads = policy_reads;
+    binder.source.path = path;
+    binder.source.reads = reads;
+    binder.levels.ctes = ctes;
+    bound
+}
 
-    pub(super) fn view(
-        &mut self,
-        view: &Arc<View>,
-        alias: Option<&ast::TableAlias>,
-    ) -> Result<(Rel, NamedRelation)> {
-        self.statement.relation_id()?;
-        let width = self.width_in_view(&view.name, view.columns.len());
-        let bound = self.query_of_view(view)?;
-        if bound.columns.len() != view.columns.len() {
-            let name = &view.name;
-            return Err(Failure::internal(format!(
-                "view \"{name}\" has other columns now"
-            )));
-        }
-        let columns = bound.columns.iter().zip(&view.columns);
-        let columns = columns
-            .take(width)
-            .map(|((id, column), (name, _))| NamedColumn {
-                name: name.clone(),
-                id: *id,
-                data_type: column.data_type,
-            });
-        let mut relation = named(view.name.to_string(), columns.collect(), alias)?;
-        relation.schema = alias.is_none().then(|| view.name.schema().to_owned());
-        Ok(match view.options.is_barrier() {
-            true => (bound.rel.barrier(), relation),
-            false => (bound.rel, relation),
-        })
+pub(super) fn bind(
+    binder: &mut Binder<'_>,
+    view: &Arc<View>,
+    alias: Option<&ast::TableAlias>,
+) -> Result<(Rel, NamedRelation)> {
+    binder.statement.relation_id()?;
+    let width = width_in_view(&mut binder.source, &view.name, view.columns.len());
+    let bound = query_of_view(binder, view)?;
+    if bound.columns.len() != view.columns.len() {
+        let name = &view.name;
+        return Err(Failure::internal(format!(
+            "view \"{name}\" has other columns now"
+        )));
     }
+    let columns = bound.columns.iter().zip(&view.columns);
+    let columns = columns
+        .take(width)
+        .map(|((id, column), (name, _))| NamedColumn {
+            name: name.clone(),
+            id: *id,
+            data_type: column.data_type,
+        });
+    let mut relation = named(view.name.to_string(), columns.collect(), alias)?;
+    relation.schema = alias.is_none().then(|| view.name.schema().to_owned());
+    Ok(match view.options.is_barrier() {
+        true => (bound.rel.barrier(), relation),
+        false => (bound.rel, relation),
+    })
+}
 
-    /// Notes that the definition names a relation without reading it, as in `nextval('s')`.
-    pub(super) fn depend_on(&mut self, relation: RelationName) {
-        let is_known = self.source.reads.iter().any(|(name, _)| *name == relation);
-        if !is_known && relation.schema() != PG_CATALOG {
-            self.source.reads.push((relation, 0));
-        }
+/// Notes that the definition names a relation without reading it, as in `nextval('s')`.
+pub(super) fn depend_on(source: &mut Source, relation: RelationName) {
+    let is_known = source.reads.iter().any(|(name, _)| *name == relation);
+    if !is_known && relation.schema() != PG_CATALOG {
+        source.reads.push((relation, 0));
     }
+}
 
-    /// Returns how many columns of `relation` the view or row policy being bound can see. `width` is the relation's current
-    /// number of columns.
-    pub(super) fn width_in_view(&mut self, relation: &RelationName, width: usize) -> usize {
-        let known = |reads: &[(RelationName, usize)]| {
-            let mut reads = reads.iter();
-            reads
-                .find(|(name, _)| name == relation)
-                .map(|(_, width)| *width)
-        };
-        // System tables cannot be dropped or changed.
-        match self
-            .source
-            .reads
-            .iter_mut()
+/// Returns how many columns of `relation` the view or row policy being bound can see. `width` is the relation's current
+/// number of columns.
+pub(super) fn width_in_view(source: &mut Source, relation: &RelationName, width: usize) -> usize {
+    let known = |reads: &[(RelationName, usize)]| {
+        let mut reads = reads.iter();
+        reads
             .find(|(name, _)| name == relation)
-        {
-            Some((_, known)) => *known = width,
-            None if relation.schema() != PG_CATALOG => {
-                self.source.reads.push((relation.clone(), width))
-            }
-            None => {}
-        }
-        let reads = match (&self.source.policy_reads, &self.source.view) {
-            (Some(reads), _) => known(reads),
-            (None, Some(view)) => known(&view.reads),
-            (None, None) => None,
-        };
-        reads.unwrap_or(width)
+            .map(|(_, width)| *width)
+    };
+    // System tables cannot be dropped or changed.
+    match source.reads.iter_mut().find(|(name, _)| name == relation) {
+        Some((_, known)) => *known = width,
+        None if relation.schema() != PG_CATALOG => source.reads.push((relation.clone(), width)),
+        None => {}
     }
+    let reads = match (&source.policy_reads, &source.view) {
+        (Some(reads), _) => known(reads),
+        (None, Some(view)) => known(&view.reads),
+        (None, None) => None,
+    };
+    reads.unwrap_or(width)
 }

@@ -9,11 +9,11 @@ use nodedb_sql::extension::{window_base, without_base};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::{self, Spanned};
 
-use super::frame::exclusion;
+use super::frame::{self, exclusion};
 use super::name::fold_case;
 use super::select::sort_key;
 use super::state::Clause;
-use super::{Binder, common_type_of, type_of};
+use super::{Binder, collation, common_type_of, type_of};
 
 pub(super) fn kind(name: &str) -> Option<WindowKind> {
     Some(match name {
@@ -152,7 +152,7 @@ impl Binder<'_> {
         let bound = bound?;
         let returns = bound.returns;
         let id = self.column_id();
-        self.inherit_collation(id, &bound.arguments);
+        collation::inherit(&mut self.statement, id, &bound.arguments);
         let is_key = bound
             .arguments
             .first()
@@ -220,10 +220,10 @@ impl Binder<'_> {
             let e = self.typed(&item.expr)?;
             order.push(sort_key(e, item)?);
         }
-        self.collate_keys(&mut order)?;
+        collation::collate_keys(&self.statement, &mut order)?;
         let exclude = exclusion(&spec);
         let frame = match &spec.window_frame {
-            Some(frame) => Some(self.frame(frame, exclude, &mut order)?),
+            Some(frame) => Some(frame::bind(self, frame, exclude, &mut order)?),
             None => None,
         };
         Ok(WindowCall {

@@ -21,7 +21,7 @@ use sqlparser::ast;
 
 use super::from::{Cte, CteBody};
 use super::name::fold_case;
-use super::{Binder, Template};
+use super::{Binder, Template, document, lock};
 
 /// The side effects and other properties of a statement that are collected during binding, apart from its main read or
 /// write.
@@ -129,7 +129,7 @@ impl Binder<'_> {
                 plain.with = None;
                 let (template, columns) = match plain.locks.is_empty() {
                     true => self.query(&plain).and_then(|q| self.read_template(q))?,
-                    false => self.locking(&plain)?,
+                    false => lock::locking(self, &plain)?,
                 };
                 (Command::Select, template, columns)
             }
@@ -299,7 +299,8 @@ impl Binder<'_> {
         let index = self.add_part((Command::Select, template, columns));
         let rows = self.rows_of_part(name, index)?;
         for (inner, (id, _)) in ids.iter().zip(&rows.columns) {
-            self.note_field(*id, self.statement.columns.fields.contains(inner));
+            let is_field = self.statement.columns.fields.contains(inner);
+            document::note_field(&mut self.statement, *id, is_field);
         }
         Ok(rows)
     }

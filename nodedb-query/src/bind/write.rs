@@ -18,7 +18,7 @@ mod partition;
 mod returning;
 mod target;
 mod temporal;
-mod trigger;
+pub(super) mod trigger;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,8 +50,8 @@ use sqlparser::ast;
 
 use super::name::{Scope, fold_case};
 use super::select::exact;
-use super::sequence::is_default;
-use super::{Binder, Template, type_of};
+use super::sequence::{self, is_default};
+use super::{Binder, Template, define, policy, registry, type_of};
 use assignment::{single_assignments, with_generated};
 use check_query::Conditions;
 use conflict::Conflict;
@@ -140,7 +140,7 @@ impl Binder<'_> {
         let parts = target
             .leading_columns()
             .is_none()
-            .then(|| self.inserted_parts(columns, insert.source.as_deref(), &collection));
+            .then(|| part::inserted_parts(self, columns, insert.source.as_deref(), &collection));
         self.levels.scopes.pop();
         let parts = parts.transpose()?.flatten();
         let (mut targets, fields) = match target.leading_columns() {
@@ -178,11 +178,12 @@ impl Binder<'_> {
             self.may_write_target(&target, Privilege::Update, &conflict_assigned)?;
         }
         let kind = self.insert_kind(&collection, (&targets, &fields), source, conflict)?;
-        let checks = self.checks_of(&collection, &target.table)?;
-        let generated = self.generated_of(&collection, &target.table)?;
+        let checks = define::checks_of(self, &collection, &target.table)?;
+        let generated = define::generated_of(self, &collection, &target.table)?;
         let assigned = with_generated(conflict_assigned, &generated, scan);
         let events = [Event::Insert, Event::Update];
-        let triggers = self.triggers(
+        let triggers = trigger::triggers(
+            self,
             &collection,
             &events[..if assigned.is_empty() { 1 } else { 2 }],
             &assigned,
@@ -194,14 +195,20 @@ impl Binder<'_> {
         self.read_through_views(&target);
         let is_read = self.statement.permissions.has_named(&scan.columns);
         let policies = self.as_writer_of(&target, |binder| {
-            binder.row_checks(&collection, &scan.columns, PolicyCommand::Insert, is_read)
+            policy::row_checks(
+                binder,
+                &collection,
+                &scan.columns,
+                PolicyCommand::Insert,
+                is_read,
+            )
         })?;
         queried.add_check_options(Checked::Inserted, &target);
         let template = WriteTemplate {
             portion: None,
             partitions: None,
             policies: queried.take_policies(Checked::Proposed, policies),
-            check_queries: self.check_queries(scan, queried.clone())?,
+            check_queries: check_query::check_queries(&mut self.statement, scan, queried.clone())?,
             command: Command::Insert,
             collection,
             returning,
@@ -345,9 +352,9 @@ impl Binder<'_> {
             template.watched = (0..target.columns.len()).collect();
         }
         if target.partitions.is_some() {
-            template.partitions = Some(self.leaf_writes(&template, target, queried)?);
+            template.partitions = Some(partition::leaf_writes(self, &template, target, queried)?);
         }
-        self.add_partition_constraint(&mut template)?;
+        partition::add_partition_constraint(self, &mut template)?;
         let command = template.command;
         Ok((command, Template::Write(Box::new(template)), columns))
     }
@@ -441,7 +448,9 @@ impl Binder<'_> {
                 for e in &row.content {
                     match (self.expanded_item(e)?, targets.get(values.len())) {
                         (Some(fields), _) => values.extend(fields.into_iter().map(|(_, e)| e)),
-                        (None, Some(at)) => values.push(self.inserted_value(e, collection, *at)?),
+                        (None, Some(at)) => {
+                            values.push(sequence::inserted_value(self, e, collection, *at)?)
+                        }
                         // There are too many.
                         (None, None) => values.push(self.expr(e)?),
                     }
@@ -467,7 +476,7 @@ impl Binder<'_> {
         target: usize,
     ) -> Result<Expr> {
         match is_default(e) {
-            true => self.default_of(collection, target),
+            true => define::default_of(self, collection, target),
             false => self.expr(e),
         }
     }
@@ -491,13 +500,13 @@ impl Binder<'_> {
             }
         }
         if let Some(at) = document.filter(|_| whole.is_some() || !named.is_empty()) {
-            self.document_row(collection, at, &mut given, whole, named)?;
+            document::row_of(self, collection, at, &mut given, whole, named)?;
         }
         let given = given.into_iter().enumerate();
         given
             .map(|(target, e)| match e {
                 Some(e) => Ok(e),
-                None => self.default_of(collection, target),
+                None => define::default_of(self, collection, target),
             })
             .collect()
     }
@@ -511,11 +520,11 @@ impl Binder<'_> {
     ) -> Result<Expr> {
         let column = &collection.columns[target];
         let e = match column.shown_as {
-            Some(shown) => self.as_catalog_type(e, shown)?,
+            Some(shown) => registry::as_catalog_type(self, e, shown)?,
             None => e,
         };
-        if self.is_field(&e) {
-            return self.field_into(e, column.data_type, false);
+        if super::document::is_field(&self.statement, &e) {
+            return super::document::field_into(self, e, column.data_type, false);
         }
         if let Some(from) = type_of(&e)
             && !casts_on_assignment(from, column.data_type)
@@ -636,7 +645,7 @@ impl Binder<'_> {
                 },
             )
             .collect();
-        let row = self.inserted_columns(row, collection, targets)?;
+        let row = sequence::inserted_columns(self, row, collection, targets)?;
         let full = self.full_row(collection, (targets, fields), row)?;
         let mut expressions = Vec::new();
         let mut columns = Vec::new();
@@ -679,11 +688,12 @@ impl Binder<'_> {
         let mut assignments: Vec<(usize, Expr)> = Vec::new();
         let (mut paths, mut parts) = (Vec::new(), Vec::new());
         for (name, value) in single_assignments(list)? {
-            if let Some(part) = self.assign_part(scan, (name, value), &mut parts)? {
+            if let Some(part) = part::assign(self, scan, (name, value), &mut parts)? {
                 parts.push(part);
                 continue;
             }
-            if self.assign_field(collection, name, value, &mut assignments, &mut paths)? {
+            if document::assign_field(self, collection, name, value, &mut assignments, &mut paths)?
+            {
                 continue;
             }
             let (qualifier, column, span) = schema_and_name(name)?;
@@ -705,11 +715,11 @@ impl Binder<'_> {
                 );
                 return Err(self.at(failure, span));
             }
-            self.check_updatable(value, collection, target)?;
+            sequence::check_updatable(value, collection, target)?;
             let e = self.value_or_default(value, collection, target)?;
             let e = self
                 .assigned(collection, target, e)
-                .and_then(|e| self.whole_document(collection, target, e))
+                .and_then(|e| document::whole_document(self, collection, target, e))
                 .map_err(|f| self.at(f, span))?;
             assignments.push((target, e));
         }
@@ -724,7 +734,7 @@ impl Binder<'_> {
             return Err(Failure::new(SqlState::SyntaxError, message));
         }
         assignments.extend(parts);
-        self.remove_fields(paths, &mut assignments)?;
+        document::remove_fields(self, paths, &mut assignments)?;
         Ok(assignments)
     }
 }

@@ -16,7 +16,8 @@ use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, Value};
 use sqlparser::tokenizer::Span;
 
-use super::Binder;
+use super::{Binder, style};
+use crate::context::BindContext;
 
 const TEXT: DataType = DataType::Text(None);
 const MOMENTS: DataType = DataType::Array(Element::TimestampTz);
@@ -29,179 +30,180 @@ fn raw_cast(operand: Expr, to: DataType) -> Expr {
     }
 }
 
-impl Binder<'_> {
-    /// The session's time zone, unless that is UTC.
-    pub(super) fn zone(&self) -> Option<&TimeZone> {
-        let zone = &self.context.session.style.zone;
-        (!zone.is_utc()).then_some(zone)
-    }
+/// The session's time zone, unless that is UTC.
+pub(super) fn of_session<'a>(context: &BindContext<'a>) -> Option<&'a TimeZone> {
+    let zone = &context.session.style.zone;
+    (!zone.is_utc()).then_some(zone)
+}
 
-    /// A call of a function whose last argument is the session's zone.
-    fn call_session(&mut self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
-        let zone = Value::Text(self.context.session.style.zone.name().to_owned());
-        arguments.push(Expr::Constant(zone, TEXT));
-        self.call(name, arguments, Span::empty())
-    }
+/// A call of a function whose last argument is the session's zone.
+fn call_session(binder: &mut Binder<'_>, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
+    let zone = Value::Text(binder.context.session.style.zone.name().to_owned());
+    arguments.push(Expr::Constant(zone, TEXT));
+    binder.call(name, arguments, Span::empty())
+}
 
-    /// Builds a cast that uses the session's time zone or formats. If these do not affect the cast, returns the operand
-    /// unchanged as the inner `Err`.
-    pub(super) fn cast_in_zone(
-        &mut self,
-        e: Expr,
-        to: DataType,
-        explicit: bool,
-    ) -> Result<std::result::Result<Expr, Expr>> {
-        let e = match self.cast_in_formats(e, to, explicit)? {
-            Err(e) if self.zone().is_some() => e,
-            done => return Ok(done),
-        };
-        let cast = match (plain(e.data_type()), plain(to)) {
-            (DataType::TimestampTz, DataType::Timestamp) => {
-                self.call_session("session_local", vec![e])?
-            }
-            (DataType::TimestampTz | TIME | TEXT, TIMETZ) => {
-                let now = self.call("now", Vec::new(), Span::empty())?;
-                self.call_session("session_timetz", vec![e, now])?
-            }
-            (DataType::TimestampTz, DataType::Date | TIME) => {
-                raw_cast(self.call_session("session_local", vec![e])?, to)
-            }
-            (DataType::TimestampTz, TEXT) => {
-                let text = self.call_session("session_text", vec![e])?;
-                self.convert(text, to, explicit)?
-            }
-            (DataType::Timestamp, DataType::TimestampTz) => {
-                self.call_session("session_moment", vec![e])?
-            }
-            (DataType::Date, DataType::TimestampTz) => {
-                let midnight = raw_cast(e, DataType::Timestamp);
-                self.call_session("session_moment", vec![midnight])?
-            }
-            (TEXT, DataType::TimestampTz) => {
-                let text = self.convert(e, TEXT, explicit)?;
-                self.call_session("session_read", vec![text])?
-            }
-            (TEXT, MOMENTS) => self.call_session("session_elements", vec![e])?,
-            (MOMENTS, TEXT) => {
-                let text = self.call_session("session_text", vec![e])?;
-                self.convert(text, to, explicit)?
-            }
-            (MOMENTS, DataType::Array(Element::Text(_))) => {
-                let texts = self.call_session("session_texts", vec![e])?;
-                self.convert(texts, to, explicit)?
-            }
-            // Arrays of dates and timestamps go through their text, which has the local time.
-            (
-                MOMENTS,
-                DataType::Array(Element::Date | Element::Timestamp | Element::Logical(_)),
-            ) => raw_cast(self.call_session("session_text", vec![e])?, to),
-            (DataType::Array(from), DataType::Array(to))
-                if DataType::from(from) == TIME && DataType::from(to) == TIMETZ =>
-            {
-                let what = "a cast from time[] to timetz[] in a time zone other than UTC";
-                return Err(Failure::unsupported(what));
-            }
-            (DataType::Array(Element::Date | Element::Timestamp | Element::Text(_)), MOMENTS) => {
-                self.call_session("session_elements", vec![raw_cast(e, TEXT)])?
-            }
-            (from, TEXT) if from.has_time_zone() => {
-                let text = self.call_in_style(&TEXT_IN_STYLE, vec![e], TEXT);
-                self.convert(text, to, explicit)?
-            }
-            (TEXT, rows) if rows.has_time_zone() => self.call_in_style(&READ_IN_STYLE, vec![e], to),
-            _ => return Ok(Err(e)),
-        };
-        Ok(Ok(cast))
-    }
+/// Builds a cast that uses the session's time zone or formats. If these do not affect the cast, returns the operand
+/// unchanged as the inner `Err`.
+pub(super) fn cast_in_zone(
+    binder: &mut Binder<'_>,
+    e: Expr,
+    to: DataType,
+    explicit: bool,
+) -> Result<std::result::Result<Expr, Expr>> {
+    let e = match style::cast_in_formats(binder, e, to, explicit)? {
+        Err(e) if of_session(binder.context).is_some() => e,
+        done => return Ok(done),
+    };
+    let cast = match (plain(e.data_type()), plain(to)) {
+        (DataType::TimestampTz, DataType::Timestamp) => {
+            call_session(binder, "session_local", vec![e])?
+        }
+        (DataType::TimestampTz | TIME | TEXT, TIMETZ) => {
+            let now = binder.call("now", Vec::new(), Span::empty())?;
+            call_session(binder, "session_timetz", vec![e, now])?
+        }
+        (DataType::TimestampTz, DataType::Date | TIME) => {
+            raw_cast(call_session(binder, "session_local", vec![e])?, to)
+        }
+        (DataType::TimestampTz, TEXT) => {
+            let text = call_session(binder, "session_text", vec![e])?;
+            binder.convert(text, to, explicit)?
+        }
+        (DataType::Timestamp, DataType::TimestampTz) => {
+            call_session(binder, "session_moment", vec![e])?
+        }
+        (DataType::Date, DataType::TimestampTz) => {
+            let midnight = raw_cast(e, DataType::Timestamp);
+            call_session(binder, "session_moment", vec![midnight])?
+        }
+        (TEXT, DataType::TimestampTz) => {
+            let text = binder.convert(e, TEXT, explicit)?;
+            call_session(binder, "session_read", vec![text])?
+        }
+        (TEXT, MOMENTS) => call_session(binder, "session_elements", vec![e])?,
+        (MOMENTS, TEXT) => {
+            let text = call_session(binder, "session_text", vec![e])?;
+            binder.convert(text, to, explicit)?
+        }
+        (MOMENTS, DataType::Array(Element::Text(_))) => {
+            let texts = call_session(binder, "session_texts", vec![e])?;
+            binder.convert(texts, to, explicit)?
+        }
+        // Arrays of dates and timestamps go through their text, which has the local time.
+        (MOMENTS, DataType::Array(Element::Date | Element::Timestamp | Element::Logical(_))) => {
+            raw_cast(call_session(binder, "session_text", vec![e])?, to)
+        }
+        (DataType::Array(from), DataType::Array(to))
+            if DataType::from(from) == TIME && DataType::from(to) == TIMETZ =>
+        {
+            let what = "a cast from time[] to timetz[] in a time zone other than UTC";
+            return Err(Failure::unsupported(what));
+        }
+        (DataType::Array(Element::Date | Element::Timestamp | Element::Text(_)), MOMENTS) => {
+            call_session(binder, "session_elements", vec![raw_cast(e, TEXT)])?
+        }
+        (from, TEXT) if from.has_time_zone() => {
+            let text = style::call_in_style(binder, &TEXT_IN_STYLE, vec![e], TEXT);
+            binder.convert(text, to, explicit)?
+        }
+        (TEXT, rows) if rows.has_time_zone() => {
+            style::call_in_style(binder, &READ_IN_STYLE, vec![e], to)
+        }
+        _ => return Ok(Err(e)),
+    };
+    Ok(Ok(cast))
+}
 
-    /// Rebuilds a call to use the session's time zone. Returns `None` if the call needs no rebuilding. Even then, timestamp
-    /// `arguments` that the function prints are converted in place.
-    pub(super) fn call_in_zone(
-        &mut self,
-        function: &'static Function,
-        arguments: &mut Vec<Expr>,
-    ) -> Result<Option<Expr>> {
-        if function.name == "timezone" && function.volatility == Volatility::Stable {
-            let mut arguments = std::mem::take(arguments);
-            arguments.push(self.call("now", Vec::new(), Span::empty())?);
-            return self
-                .call("session_at_zone", arguments, Span::empty())
-                .map(Some);
-        }
-        if let Some(name) = zone::shown_for(function) {
-            for argument in arguments.iter_mut() {
-                self.show_moment(argument, name)?;
-            }
-            return Ok(None);
-        }
-        if self.zone().is_none() {
-            return Ok(None);
-        }
-        if let Some(name) = zone::counterpart(function) {
-            let mut arguments = std::mem::take(arguments);
-            if name == "session_add" && arguments[0].data_type() == DataType::Interval {
-                arguments.swap(0, 1);
-            }
-            return self.call_session(name, arguments).map(Some);
-        }
-        let takes_moments = arguments
-            .iter()
-            .any(|e| e.data_type() == DataType::TimestampTz);
-        match (function.name, arguments.len()) {
-            ("age", 2) if takes_moments => {
-                let local = std::mem::take(arguments)
-                    .into_iter()
-                    .map(|e| self.call_session("session_local", vec![e]))
-                    .collect::<Result<Vec<_>>>()?;
-                self.call("age", local, Span::empty()).map(Some)
-            }
-            ("date", 1) if takes_moments => {
-                let local = self.call_session("session_local", std::mem::take(arguments))?;
-                self.call("date", vec![local], Span::empty()).map(Some)
-            }
-            ("to_timestamp", 2) => self
-                .call_session("session_template", std::mem::take(arguments))
-                .map(Some),
-            // It reads a local time, as if it were that of UTC.
-            ("make_timestamptz", 6) => {
-                let read = Expr::Call {
-                    function,
-                    arguments: std::mem::take(arguments),
-                    returns: DataType::TimestampTz,
-                };
-                let local = raw_cast(read, DataType::Timestamp);
-                self.call_session("session_moment", vec![local]).map(Some)
-            }
-            _ => Ok(None),
-        }
+/// Rebuilds a call to use the session's time zone. Returns `None` if the call needs no rebuilding. Even then, timestamp
+/// `arguments` that the function prints are converted in place.
+pub(super) fn call_in_zone(
+    binder: &mut Binder<'_>,
+    function: &'static Function,
+    arguments: &mut Vec<Expr>,
+) -> Result<Option<Expr>> {
+    if function.name == "timezone" && function.volatility == Volatility::Stable {
+        let mut arguments = std::mem::take(arguments);
+        arguments.push(binder.call("now", Vec::new(), Span::empty())?);
+        return binder
+            .call("session_at_zone", arguments, Span::empty())
+            .map(Some);
     }
+    if let Some(name) = zone::shown_for(function) {
+        for argument in arguments.iter_mut() {
+            show_moment(binder, argument, name)?;
+        }
+        return Ok(None);
+    }
+    if of_session(binder.context).is_none() {
+        return Ok(None);
+    }
+    if let Some(name) = zone::counterpart(function) {
+        let mut arguments = std::mem::take(arguments);
+        if name == "session_add" && arguments[0].data_type() == DataType::Interval {
+            arguments.swap(0, 1);
+        }
+        return call_session(binder, name, arguments).map(Some);
+    }
+    let takes_moments = arguments
+        .iter()
+        .any(|e| e.data_type() == DataType::TimestampTz);
+    match (function.name, arguments.len()) {
+        ("age", 2) if takes_moments => {
+            let local = std::mem::take(arguments)
+                .into_iter()
+                .map(|e| call_session(binder, "session_local", vec![e]))
+                .collect::<Result<Vec<_>>>()?;
+            binder.call("age", local, Span::empty()).map(Some)
+        }
+        ("date", 1) if takes_moments => {
+            let local = call_session(binder, "session_local", std::mem::take(arguments))?;
+            binder.call("date", vec![local], Span::empty()).map(Some)
+        }
+        ("to_timestamp", 2) => {
+            call_session(binder, "session_template", std::mem::take(arguments)).map(Some)
+        }
+        // It reads a local time, as if it were that of UTC.
+        ("make_timestamptz", 6) => {
+            let read = Expr::Call {
+                function,
+                arguments: std::mem::take(arguments),
+                returns: DataType::TimestampTz,
+            };
+            let local = raw_cast(read, DataType::Timestamp);
+            call_session(binder, "session_moment", vec![local]).map(Some)
+        }
+        _ => Ok(None),
+    }
+}
 
-    fn show_moment(&mut self, e: &mut Expr, name: &str) -> Result<()> {
-        if self.show_in_formats(e, name == "session_json") || self.zone().is_none() {
+fn show_moment(binder: &mut Binder<'_>, e: &mut Expr, name: &str) -> Result<()> {
+    if style::show_in_formats(binder, e, name == "session_json")
+        || of_session(binder.context).is_none()
+    {
+        return Ok(());
+    }
+    let name = match (e.data_type(), name) {
+        (DataType::TimestampTz, name) => name,
+        (MOMENTS, "session_text") => "session_texts",
+        (MOMENTS, name) => name,
+        (rows, name) if rows.has_time_zone() => {
+            let given = std::mem::replace(e, Expr::bool(true));
+            let is_json = name == "session_json";
+            let arguments = vec![given, Expr::bool(is_json)];
+            let returns = type_in_style(rows, &style::current(binder), is_json);
+            *e = style::call_in_style(binder, &SHOWN_IN_STYLE, arguments, returns);
             return Ok(());
         }
-        let name = match (e.data_type(), name) {
-            (DataType::TimestampTz, name) => name,
-            (MOMENTS, "session_text") => "session_texts",
-            (MOMENTS, name) => name,
-            (rows, name) if rows.has_time_zone() => {
-                let given = std::mem::replace(e, Expr::bool(true));
-                let is_json = name == "session_json";
-                let arguments = vec![given, Expr::bool(is_json)];
-                let returns = type_in_style(rows, &self.style(), is_json);
-                *e = self.call_in_style(&SHOWN_IN_STYLE, arguments, returns);
-                return Ok(());
-            }
-            _ => return Ok(()),
-        };
-        let moment = std::mem::replace(e, Expr::bool(true));
-        *e = self.call_session(name, vec![moment])?;
-        Ok(())
-    }
+        _ => return Ok(()),
+    };
+    let moment = std::mem::replace(e, Expr::bool(true));
+    *e = call_session(binder, name, vec![moment])?;
+    Ok(())
+}
 
-    /// Converts a timestamp to its JSON text in the session's time zone. Returns other expressions unchanged.
-    pub(super) fn json_moment(&mut self, mut e: Expr) -> Result<Expr> {
-        self.show_moment(&mut e, "session_json")?;
-        Ok(e)
-    }
+/// Converts a timestamp to its JSON text in the session's time zone. Returns other expressions unchanged.
+pub(super) fn json_moment(binder: &mut Binder<'_>, mut e: Expr) -> Result<Expr> {
+    show_moment(binder, &mut e, "session_json")?;
+    Ok(e)
 }

@@ -56,7 +56,7 @@ const REWRITES_MAX: usize = 9;
 
 /// The largest types, each with the number of files that have an `impl` block of it.
 const IMPL_FILES_MAX: &[(&str, &str, usize)] = &[
-    ("nodedb-query", "Binder", 88),
+    ("nodedb-query", "Binder", 29),
     ("nodedb-control", "Session", 50),
 ];
 

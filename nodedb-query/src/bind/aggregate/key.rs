@@ -7,6 +7,7 @@ use nodedb_expr::function::compare::require_equality;
 
 use super::*;
 use crate::bind::name::fold_case;
+use crate::bind::resolve;
 use crate::bind::select::{ordinal, refuse_text_constant};
 
 impl Binder<'_> {
@@ -20,7 +21,7 @@ impl Binder<'_> {
     ) -> Result<usize> {
         let (key, item) = match self.named_item(e, select_list)? {
             Some(at) => {
-                self.note_group_key(e, at);
+                resolve::note_group_key(&mut self.definition, e, at);
                 (select_list[at].1.clone(), Some(at))
             }
             None => {

@@ -1,6 +1,7 @@
 //! The query that an aggregate belongs to: the innermost one whose columns it names.
 
 use super::*;
+use crate::bind::state::Levels;
 
 /// Returns the columns that the expressions refer to, including outer references from their subqueries.
 pub(super) fn named_columns<'e>(list: impl Iterator<Item = &'e Expr>) -> Vec<ColumnId> {
@@ -22,52 +23,52 @@ fn columns_of(scope: &Scope) -> impl Iterator<Item = ColumnId> {
     columns.map(|c| c.id)
 }
 
-impl Binder<'_> {
-    /// Returns the scope of the outer query that an aggregate call over these expressions belongs to. `None` if the call
-    /// belongs to the current query.
-    pub(super) fn outer_owner<'e>(&self, list: impl Iterator<Item = &'e Expr>) -> Option<usize> {
-        let used = named_columns(list);
-        let has_one = |scope| columns_of(scope).any(|id| used.contains(&id));
-        // An aggregate inside the call counts as a column of its query.
-        let has_call = |(_, grouping): &(usize, &Grouping)| {
-            grouping.calls.iter().any(|(id, _)| used.contains(id))
-        };
-        let of_call = self.levels.outer_groupings().rfind(has_call);
-        let of_call = of_call.and_then(|(scopes, _)| scopes.checked_sub(1));
-        let owner = self.levels.scopes.iter().rposition(has_one).max(of_call)?;
-        (owner + 1 < self.levels.scopes.len()).then_some(owner)
-    }
+/// Returns the scope of the outer query that an aggregate call over these expressions belongs to. `None` if the call
+/// belongs to the current query.
+pub(super) fn outer_owner<'e>(
+    levels: &Levels,
+    list: impl Iterator<Item = &'e Expr>,
+) -> Option<usize> {
+    let used = named_columns(list);
+    let has_one = |scope| columns_of(scope).any(|id| used.contains(&id));
+    // An aggregate inside the call counts as a column of its query.
+    let has_call =
+        |(_, grouping): &(usize, &Grouping)| grouping.calls.iter().any(|(id, _)| used.contains(id));
+    let of_call = levels.outer_groupings().rfind(has_call);
+    let of_call = of_call.and_then(|(scopes, _)| scopes.checked_sub(1));
+    let owner = levels.scopes.iter().rposition(has_one).max(of_call)?;
+    (owner + 1 < levels.scopes.len()).then_some(owner)
+}
 
-    /// Rewrites an aggregate call so that it belongs to the outer query whose scope is `owner`. Returns that query's list
-    /// of aggregates, or `None` if it cannot have aggregates at this point.
-    pub(super) fn grouping_around(
-        &mut self,
-        owner: usize,
-        call: &mut AggregateCall,
-    ) -> Result<Option<&mut Grouping>> {
-        let own: Vec<ColumnId> = columns_of(&self.levels.scopes[owner]).collect();
-        let order = call.order.iter_mut().map(|key| &mut key.expr);
-        for e in call
-            .arguments
-            .iter_mut()
-            .chain(&mut call.filter)
-            .chain(order)
-        {
-            let taken = std::mem::replace(e, Expr::bool(true));
-            *e = taken.replace(&|part| match part {
-                Expr::Column { id, data_type, .. } if own.contains(id) => {
-                    Some(Expr::column(*id, *data_type))
-                }
-                _ => None,
-            });
-        }
-        let grouping = self.levels.outer_grouping_mut(owner);
-        let used = named_columns(call.expressions());
-        let mut calls = grouping.iter().flat_map(|grouping| &grouping.calls);
-        if calls.any(|(id, _)| used.contains(id)) {
-            let message = "aggregate function calls cannot be nested";
-            return Err(Failure::new(SqlState::GroupingError, message));
-        }
-        Ok(grouping)
+/// Rewrites an aggregate call so that it belongs to the outer query whose scope is `owner`. Returns that query's list
+/// of aggregates, or `None` if it cannot have aggregates at this point.
+pub(super) fn grouping_around<'l>(
+    levels: &'l mut Levels,
+    owner: usize,
+    call: &mut AggregateCall,
+) -> Result<Option<&'l mut Grouping>> {
+    let own: Vec<ColumnId> = columns_of(&levels.scopes[owner]).collect();
+    let order = call.order.iter_mut().map(|key| &mut key.expr);
+    for e in call
+        .arguments
+        .iter_mut()
+        .chain(&mut call.filter)
+        .chain(order)
+    {
+        let taken = std::mem::replace(e, Expr::bool(true));
+        *e = taken.replace(&|part| match part {
+            Expr::Column { id, data_type, .. } if own.contains(id) => {
+                Some(Expr::column(*id, *data_type))
+            }
+            _ => None,
+        });
     }
+    let grouping = levels.outer_grouping_mut(owner);
+    let used = named_columns(call.expressions());
+    let mut calls = grouping.iter().flat_map(|grouping| &grouping.calls);
+    if calls.any(|(id, _)| used.contains(id)) {
+        let message = "aggregate function calls cannot be nested";
+        return Err(Failure::new(SqlState::GroupingError, message));
+    }
+    Ok(grouping)
 }

@@ -12,7 +12,7 @@ use sqlparser::ast::{self, Spanned};
 
 use crate::bind::select::sort_key;
 use crate::bind::state::Nesting;
-use crate::bind::{Binder, record, type_of};
+use crate::bind::{Binder, collation, record, type_of};
 
 /// What the final function needs besides the array.
 #[derive(Default)]
@@ -26,155 +26,157 @@ fn wrong_kind<T>(message: String) -> Result<T> {
     Err(Failure::new(SqlState::WrongObjectType, message))
 }
 
-impl Binder<'_> {
-    /// Binds an ordered-set aggregate call. Returns `None` if the call neither has nor requires `WITHIN GROUP`.
-    pub(in crate::bind) fn within_group(
-        &mut self,
-        name: &str,
-        call: &ast::Function,
-    ) -> Result<Option<Expr>> {
-        let is_known = ORDERED_SETS.iter().any(|(own, _)| *own == name);
-        match (is_known, call.within_group.is_empty()) {
-            (true, true) if crate::bind::window::kind(name).is_none() => {
-                return wrong_kind(format!(
-                    "WITHIN GROUP is required for ordered-set aggregate {name}"
-                ));
-            }
-            (_, true) => return Ok(None),
-            (false, _) => {
-                return wrong_kind(format!(
-                    "{name} is not an ordered-set aggregate, so it cannot have WITHIN GROUP"
-                ));
-            }
-            _ if call.over.is_some() => {
-                return Err(Failure::unsupported(format!(
-                    "OVER for ordered-set aggregate {name}"
-                )));
-            }
-            _ => {}
+/// Binds an ordered-set aggregate call. Returns `None` if the call neither has nor requires `WITHIN GROUP`.
+pub(in crate::bind) fn call(
+    binder: &mut Binder<'_>,
+    name: &str,
+    call: &ast::Function,
+) -> Result<Option<Expr>> {
+    let is_known = ORDERED_SETS.iter().any(|(own, _)| *own == name);
+    match (is_known, call.within_group.is_empty()) {
+        (true, true) if crate::bind::window::kind(name).is_none() => {
+            return wrong_kind(format!(
+                "WITHIN GROUP is required for ordered-set aggregate {name}"
+            ));
         }
-        // The direct arguments have one value for a group, but no aggregates either.
-        self.levels.push(Nesting::Operand);
-        let direct = self
-            .plain_arguments(call)
-            .and_then(|list| self.exprs(&list));
-        self.levels.pop();
-        let mut finish = Finish {
-            direct: direct?,
-            ..Finish::default()
-        };
-        let collected = self.aggregate_of(name, call.name.span(), |binder| {
-            binder.collected(name, call, &mut finish)
-        })?;
-        let text = |text: &str| Expr::Constant(text.into(), DataType::Text(None));
-        let arguments = [
-            vec![text(name), collected, text(&finish.directions)],
-            finish.direct,
-        ]
-        .concat();
-        Ok(finish
-            .returns
-            .map(|returns| record::call(&FINISH, arguments, returns)))
+        (_, true) => return Ok(None),
+        (false, _) => {
+            return wrong_kind(format!(
+                "{name} is not an ordered-set aggregate, so it cannot have WITHIN GROUP"
+            ));
+        }
+        _ if call.over.is_some() => {
+            return Err(Failure::unsupported(format!(
+                "OVER for ordered-set aggregate {name}"
+            )));
+        }
+        _ => {}
     }
+    // The direct arguments have one value for a group, but no aggregates either.
+    binder.levels.push(Nesting::Operand);
+    let direct = binder
+        .plain_arguments(call)
+        .and_then(|list| binder.exprs(&list));
+    binder.levels.pop();
+    let mut finish = Finish {
+        direct: direct?,
+        ..Finish::default()
+    };
+    let collected = binder.aggregate_of(name, call.name.span(), |binder| {
+        collect_values(binder, name, call, &mut finish)
+    })?;
+    let text = |text: &str| Expr::Constant(text.into(), DataType::Text(None));
+    let arguments = [
+        vec![text(name), collected, text(&finish.directions)],
+        finish.direct,
+    ]
+    .concat();
+    Ok(finish
+        .returns
+        .map(|returns| record::call(&FINISH, arguments, returns)))
+}
 
-    fn collected(
-        &mut self,
-        name: &str,
-        call: &ast::Function,
-        finish: &mut Finish,
-    ) -> Result<AggregateCall> {
-        let mut keys = Vec::new();
-        for item in &call.within_group {
-            keys.push(sort_key(self.typed(&item.expr)?, item)?);
-        }
-        let given = finish.direct.iter().chain(keys.iter().map(|key| &key.expr));
-        let undefined = undefined(name, &given.map(type_of).collect::<Vec<_>>());
-        finish.directions = keys
-            .iter()
-            .map(|key| direction(key.descending, key.nulls_first))
-            .collect();
-        let mut order = Vec::new();
-        let value = if crate::bind::window::kind(name).is_some() {
-            finish.returns = Some(if ["rank", "dense_rank"].contains(&name) {
-                DataType::Int8
-            } else {
-                DataType::Float8
-            });
-            (keys.len() == finish.direct.len())
-                .then(|| self.hypothetical_row(keys, finish))
-                .transpose()?
-        } else if let [key] = &keys[..] {
-            // The executor knows how texts are sorted.
-            if plain(key.expr.data_type()) == DataType::Text(None) && !key.expr.is_volatile() {
-                finish.directions.clear();
-                order.push(key.clone());
-                self.collate_keys(&mut order)?;
-            }
-            self.ordered_value(name, key.expr.clone(), finish)?
+fn collect_values(
+    binder: &mut Binder<'_>,
+    name: &str,
+    call: &ast::Function,
+    finish: &mut Finish,
+) -> Result<AggregateCall> {
+    let mut keys = Vec::new();
+    for item in &call.within_group {
+        keys.push(sort_key(binder.typed(&item.expr)?, item)?);
+    }
+    let given = finish.direct.iter().chain(keys.iter().map(|key| &key.expr));
+    let undefined = undefined(name, &given.map(type_of).collect::<Vec<_>>());
+    finish.directions = keys
+        .iter()
+        .map(|key| direction(key.descending, key.nulls_first))
+        .collect();
+    let mut order = Vec::new();
+    let value = if crate::bind::window::kind(name).is_some() {
+        finish.returns = Some(if ["rank", "dense_rank"].contains(&name) {
+            DataType::Int8
         } else {
-            None
-        };
-        let value = value.ok_or(undefined)?;
-        Ok(AggregateCall {
-            kind: AggregateKind::ArrayAgg,
-            returns: array_type(plain(value.data_type()))?,
-            arguments: vec![value],
-            distinct: false,
-            filter: call
-                .filter
-                .as_ref()
-                .map(|e| self.aggregate_filter(e))
-                .transpose()?,
-            order,
-        })
-    }
-
-    /// The keys as a row. They and the direct arguments get their common types.
-    fn hypothetical_row(&mut self, keys: Vec<SortKey>, finish: &mut Finish) -> Result<Expr> {
-        let mut fields = Vec::new();
-        for (key, direct) in keys.into_iter().zip(std::mem::take(&mut finish.direct)) {
-            let common = plain(common_type(
-                "WITHIN GROUP",
-                [type_of(&key.expr), type_of(&direct)],
-            )?);
-            fields.push(self.coerce(key.expr, common)?);
-            finish.direct.push(self.coerce(direct, common)?);
+            DataType::Float8
+        });
+        (keys.len() == finish.direct.len())
+            .then(|| hypothetical_row(binder, keys, finish))
+            .transpose()?
+    } else if let [key] = &keys[..] {
+        // The executor knows how texts are sorted.
+        if plain(key.expr.data_type()) == DataType::Text(None) && !key.expr.is_volatile() {
+            finish.directions.clear();
+            order.push(key.clone());
+            collation::collate_keys(&binder.statement, &mut order)?;
         }
-        let columns = fields
-            .iter()
-            .enumerate()
-            .map(|(at, e)| (format!("f{at}"), e.data_type()));
-        self.make_row(RowType::anonymous(columns)?, fields)
-    }
+        ordered_value(binder, name, key.expr.clone(), finish)?
+    } else {
+        None
+    };
+    let value = value.ok_or(undefined)?;
+    Ok(AggregateCall {
+        kind: AggregateKind::ArrayAgg,
+        returns: array_type(plain(value.data_type()))?,
+        arguments: vec![value],
+        distinct: false,
+        filter: call
+            .filter
+            .as_ref()
+            .map(|e| binder.aggregate_filter(e))
+            .transpose()?,
+        order,
+    })
+}
 
-    /// The key of `mode` or of a percentile. `None` if the types do not fit.
-    fn ordered_value(
-        &mut self,
-        name: &str,
-        key: Expr,
-        finish: &mut Finish,
-    ) -> Result<Option<Expr>> {
-        let own = plain(key.data_type());
-        let mut interpolated = [DataType::Float8, DataType::Interval].into_iter();
-        let element = match name {
-            "percentile_cont" => interpolated.find(|to| casts_implicitly(own, *to)),
-            _ => Some(own),
-        };
-        let Some(element) = element.filter(|_| finish.direct.len() == usize::from(name != "mode"))
-        else {
+/// The keys as a row. They and the direct arguments get their common types.
+fn hypothetical_row(
+    binder: &mut Binder<'_>,
+    keys: Vec<SortKey>,
+    finish: &mut Finish,
+) -> Result<Expr> {
+    let mut fields = Vec::new();
+    for (key, direct) in keys.into_iter().zip(std::mem::take(&mut finish.direct)) {
+        let common = plain(common_type(
+            "WITHIN GROUP",
+            [type_of(&key.expr), type_of(&direct)],
+        )?);
+        fields.push(binder.coerce(key.expr, common)?);
+        finish.direct.push(binder.coerce(direct, common)?);
+    }
+    let columns = fields
+        .iter()
+        .enumerate()
+        .map(|(at, e)| (format!("f{at}"), e.data_type()));
+    binder.make_row(RowType::anonymous(columns)?, fields)
+}
+
+/// The key of `mode` or of a percentile. `None` if the types do not fit.
+fn ordered_value(
+    binder: &mut Binder<'_>,
+    name: &str,
+    key: Expr,
+    finish: &mut Finish,
+) -> Result<Option<Expr>> {
+    let own = plain(key.data_type());
+    let mut interpolated = [DataType::Float8, DataType::Interval].into_iter();
+    let element = match name {
+        "percentile_cont" => interpolated.find(|to| casts_implicitly(own, *to)),
+        _ => Some(own),
+    };
+    let Some(element) = element.filter(|_| finish.direct.len() == usize::from(name != "mode"))
+    else {
+        return Ok(None);
+    };
+    finish.returns = Some(element);
+    if let Some(fraction) = finish.direct.pop() {
+        let mut wanted = DataType::Float8;
+        if let Some(DataType::Array(_)) = type_of(&fraction) {
+            (wanted, finish.returns) = (array_type(wanted)?, Some(array_type(element)?));
+        }
+        if type_of(&fraction).is_some_and(|given| !casts_implicitly(given, wanted)) {
             return Ok(None);
-        };
-        finish.returns = Some(element);
-        if let Some(fraction) = finish.direct.pop() {
-            let mut wanted = DataType::Float8;
-            if let Some(DataType::Array(_)) = type_of(&fraction) {
-                (wanted, finish.returns) = (array_type(wanted)?, Some(array_type(element)?));
-            }
-            if type_of(&fraction).is_some_and(|given| !casts_implicitly(given, wanted)) {
-                return Ok(None);
-            }
-            finish.direct.push(self.coerce(fraction, wanted)?);
         }
-        self.coerce(key, element).map(Some)
+        finish.direct.push(binder.coerce(fraction, wanted)?);
     }
+    binder.coerce(key, element).map(Some)
 }

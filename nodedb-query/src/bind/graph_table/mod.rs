@@ -7,7 +7,7 @@
 //! The pattern sees the items before it in `FROM`, as a function does.
 
 mod group;
-mod path;
+pub(super) mod path;
 mod pattern;
 mod walk;
 
@@ -24,13 +24,13 @@ use nodedb_sql::graph_table::{Direction, GraphTable};
 use nodedb_types::{DataType, Failure, Result, Value};
 use sqlparser::ast;
 
-use super::Binder;
 use super::aggregate::Grouping;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope};
-use super::property_graph::{ElementRows, NamedGraph};
+use super::property_graph::{self, ElementRows, NamedGraph};
 use super::set::no_columns;
-use super::state::Nesting;
+use super::state::{Levels, Nesting, Statement};
+use super::{Binder, document, history};
 use pattern::{Branch, Hop, Kind, Mentions, Pattern, Variable};
 use walk::OpenWalk;
 
@@ -66,357 +66,373 @@ pub(super) fn written_in(arguments: &[ast::FunctionArg]) -> Option<GraphTable> {
     }
 }
 
-impl Binder<'_> {
-    pub(super) fn graph_table(
-        &mut self,
-        written: &GraphTable,
-        with_ordinality: bool,
-        alias: Option<&ast::TableAlias>,
-    ) -> Result<(Rel, NamedRelation)> {
-        if with_ordinality {
-            return Err(Failure::unsupported("GRAPH_TABLE WITH ORDINALITY"));
-        }
-        if self.statement.effects.locks_rows {
-            return Err(Failure::unsupported("a locking clause with GRAPH_TABLE"));
-        }
-        let mut graph = self.property_graph(&written.graph)?;
-        graph.system_time = written
-            .system_time
-            .as_ref()
-            .map(|at| self.inherited(at))
-            .transpose()?;
-        let pattern = Pattern::new(written, &graph.definition)?;
-        let mut branches = pattern.branches(&graph.definition)?;
-        let is_possible = !branches.is_empty();
-        branches.extend((!is_possible).then(|| pattern.some_branch()));
-        let mentions = Mentions::of(written);
-        let all = Match {
-            written,
-            graph,
-            pattern,
-            mentions,
-            branches,
-        };
-        let mut queries = Vec::new();
-        for branch in &all.branches {
-            queries.push(self.in_pattern(|binder| binder.branch(&all, branch, is_possible))?);
-        }
-        let query = self.union_of(queries)?;
-        let columns = query.columns.into_iter().map(|(id, column)| NamedColumn {
-            name: column.name,
-            id,
-            data_type: column.data_type,
-        });
-        let relation = named(String::new(), columns.collect(), alias)?;
-        Ok((query.rel, relation))
+pub(super) fn bind(
+    binder: &mut Binder<'_>,
+    written: &GraphTable,
+    with_ordinality: bool,
+    alias: Option<&ast::TableAlias>,
+) -> Result<(Rel, NamedRelation)> {
+    if with_ordinality {
+        return Err(Failure::unsupported("GRAPH_TABLE WITH ORDINALITY"));
     }
-
-    /// Binds something with a scope of its own, like a subquery.
-    fn in_pattern<T>(&mut self, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
-        let scopes = self.levels.scopes.len();
-        self.levels.push(Nesting::Pattern);
-        self.levels.scopes.push(Scope::default());
-        let bound = self.without_sets(|binder| binder.nested(bind));
-        self.levels.scopes.truncate(scopes);
-        self.levels.pop();
-        bound
+    if binder.statement.effects.locks_rows {
+        return Err(Failure::unsupported("a locking clause with GRAPH_TABLE"));
     }
-
-    /// Puts a variable into the innermost scope. Its columns can be named only after it.
-    fn declare(
-        &mut self,
-        name: &str,
-        columns: Vec<NamedColumn>,
-        scan: Option<&Scan>,
-    ) -> Result<()> {
-        let mut relation = named(name.to_owned(), columns, None)?;
-        relation.merged = relation.columns.iter().map(|column| column.id).collect();
-        relation.scan = scan.cloned().map(Arc::new);
-        if let Some(scope) = self.levels.scopes.last_mut() {
-            scope.relations.push(relation);
-        }
-        Ok(())
+    let mut graph = property_graph::find(binder, &written.graph)?;
+    graph.system_time = written
+        .system_time
+        .as_ref()
+        .map(|at| history::inherited(binder, at))
+        .transpose()?;
+    let pattern = Pattern::new(written, &graph.definition)?;
+    let mut branches = pattern.branches(&graph.definition)?;
+    let is_possible = !branches.is_empty();
+    branches.extend((!is_possible).then(|| pattern.some_branch()));
+    let mentions = Mentions::of(written);
+    let all = Match {
+        written,
+        graph,
+        pattern,
+        mentions,
+        branches,
+    };
+    let mut queries = Vec::new();
+    for branch in &all.branches {
+        queries.push(in_pattern(binder, |binder| {
+            bind_branch(binder, &all, branch, is_possible)
+        })?);
     }
+    let query = union_of(binder, queries)?;
+    let columns = query.columns.into_iter().map(|(id, column)| NamedColumn {
+        name: column.name,
+        id,
+        data_type: column.data_type,
+    });
+    let relation = named(String::new(), columns.collect(), alias)?;
+    Ok((query.rel, relation))
+}
 
-    /// A column that stands for an expression.
-    fn column_of_value(&mut self, name: &str, value: Expr) -> NamedColumn {
-        let (name, data_type) = (name.to_owned(), value.data_type());
-        if let Expr::Column { id, .. } = value {
-            return NamedColumn {
-                name,
-                id,
-                data_type,
-            };
-        }
-        let id = self.column_id();
-        self.statement.columns.merged_values.insert(id, value);
-        NamedColumn {
+/// Binds something with a scope of its own, like a subquery.
+fn in_pattern<'a, T>(
+    binder: &mut Binder<'a>,
+    bind: impl FnOnce(&mut Binder<'a>) -> Result<T>,
+) -> Result<T> {
+    let scopes = binder.levels.scopes.len();
+    binder.levels.push(Nesting::Pattern);
+    binder.levels.scopes.push(Scope::default());
+    let bound = binder.without_sets(|binder| binder.nested(bind));
+    binder.levels.scopes.truncate(scopes);
+    binder.levels.pop();
+    bound
+}
+
+/// Puts a variable into the innermost scope. Its columns can be named only after it.
+fn declare(
+    levels: &mut Levels,
+    name: &str,
+    columns: Vec<NamedColumn>,
+    scan: Option<&Scan>,
+) -> Result<()> {
+    let mut relation = named(name.to_owned(), columns, None)?;
+    relation.merged = relation.columns.iter().map(|column| column.id).collect();
+    relation.scan = scan.cloned().map(Arc::new);
+    if let Some(scope) = levels.scopes.last_mut() {
+        scope.relations.push(relation);
+    }
+    Ok(())
+}
+
+/// A column that stands for an expression.
+fn column_of_value(statement: &mut Statement, name: &str, value: Expr) -> NamedColumn {
+    let (name, data_type) = (name.to_owned(), value.data_type());
+    if let Expr::Column { id, .. } = value {
+        return NamedColumn {
             name,
             id,
             data_type,
-        }
-    }
-
-    /// Reads a table for a variable, with the properties that the text mentions.
-    fn rows_for(
-        &mut self,
-        all: &Match<'_>,
-        variable: &Variable,
-        table: usize,
-    ) -> Result<ElementRows> {
-        let wanted = |property: &str| all.mentions.has(variable.name.as_deref(), property);
-        let mut rows = self.element_rows(&all.graph, table, &wanted)?;
-        if let (Some(name), Some(id)) = (&variable.name, scan_of(&rows.rel).map(|scan| scan.id)) {
-            rows.rel.scans_mut(&mut |scan| {
-                if scan.id == id {
-                    scan.name.clone_from(name);
-                }
-            });
-        }
-        Ok(rows)
-    }
-
-    /// Declares a variable for one element. A property that only its other tables have is NULL.
-    fn declare_element(
-        &mut self,
-        all: &Match<'_>,
-        variable: &Variable,
-        rows: &ElementRows,
-    ) -> Result<()> {
-        let Some(name) = &variable.name else {
-            return Ok(());
         };
-        let mut columns = Vec::new();
-        for (property, data_type) in all.properties(variable) {
-            columns.push(self.column_of_value(property, property_of(rows, property, data_type)));
-        }
-        // With its scan, the row of the variable would be taken for a row of the table.
-        let scan = scan_of(&rows.rel).filter(|_| !all.mentions.is_row(name));
-        self.declare(name, columns, scan)
     }
+    let id = statement.column_id();
+    statement.columns.merged_values.insert(id, value);
+    NamedColumn {
+        name,
+        id,
+        data_type,
+    }
+}
 
-    /// `is_possible`: the edges fit their vertices. Otherwise the branch has no rows.
-    fn branch(&mut self, all: &Match<'_>, branch: &Branch, is_possible: bool) -> Result<Query> {
-        let mut parts = self.parts(all, branch)?;
-        let mut conditions = Vec::new();
-        for path in &all.pattern.paths {
-            conditions.extend(self.mode_condition(all, branch, path, &mut parts)?);
-            self.declare_path(all, branch, path, &mut parts)?;
-        }
-        conditions.extend(self.element_conditions(all, &parts)?);
-        self.levels.current.grouping = Some(Grouping::default());
-        if let Some(condition) = &all.written.condition {
-            conditions.extend(
-                self.clause_condition(condition, "WHERE", "WHERE")?
-                    .conjuncts(),
-            );
-        }
-        let items = self.select_list(&all.written.columns)?;
-        let calls = self.levels.current.grouping.take().unwrap_or_default();
-        group::refuse_single_use(
-            &parts,
-            conditions.iter().chain(items.iter().map(|(_, e)| e)),
-        )?;
-        let aggregates = self.group_aggregates(calls, &mut parts)?;
-        let input = Box::new(match is_possible {
-            true => self.joined_parts(all, branch, parts, conditions)?,
-            false => no_columns(),
+/// Reads a table for a variable, with the properties that the text mentions.
+fn rows_for(
+    binder: &mut Binder<'_>,
+    all: &Match<'_>,
+    variable: &Variable,
+    table: usize,
+) -> Result<ElementRows> {
+    let wanted = |property: &str| all.mentions.has(variable.name.as_deref(), property);
+    let mut rows = property_graph::element_rows(binder, &all.graph, table, &wanted)?;
+    if let (Some(name), Some(id)) = (&variable.name, scan_of(&rows.rel).map(|scan| scan.id)) {
+        rows.rel.scans_mut(&mut |scan| {
+            if scan.id == id {
+                scan.name.clone_from(name);
+            }
         });
-        let (mut expressions, mut columns) = (Vec::new(), Vec::new());
-        for (name, value) in items {
-            let (id, data_type, shown_as) = (self.column_id(), value.data_type(), None);
-            self.note_field(id, self.is_field(&value));
-            columns.push((
-                id,
-                ResultColumn {
-                    name,
-                    data_type,
-                    shown_as,
-                    source: Default::default(),
-                },
-            ));
-            expressions.push((id, value));
+    }
+    Ok(rows)
+}
+
+/// Declares a variable for one element. A property that only its other tables have is NULL.
+fn declare_element(
+    binder: &mut Binder<'_>,
+    all: &Match<'_>,
+    variable: &Variable,
+    rows: &ElementRows,
+) -> Result<()> {
+    let Some(name) = &variable.name else {
+        return Ok(());
+    };
+    let mut columns = Vec::new();
+    for (property, data_type) in all.properties(variable) {
+        columns.push(column_of_value(
+            &mut binder.statement,
+            property,
+            property_of(rows, property, data_type),
+        ));
+    }
+    // With its scan, the row of the variable would be taken for a row of the table.
+    let scan = scan_of(&rows.rel).filter(|_| !all.mentions.is_row(name));
+    declare(&mut binder.levels, name, columns, scan)
+}
+
+/// `is_possible`: the edges fit their vertices. Otherwise the branch has no rows.
+fn bind_branch(
+    binder: &mut Binder<'_>,
+    all: &Match<'_>,
+    branch: &Branch,
+    is_possible: bool,
+) -> Result<Query> {
+    let mut parts = parts(binder, all, branch)?;
+    let mut conditions = Vec::new();
+    for path in &all.pattern.paths {
+        conditions.extend(path::mode_condition(binder, all, branch, path, &mut parts)?);
+        path::declare(binder, all, branch, path, &mut parts)?;
+    }
+    conditions.extend(element_conditions(binder, all, &parts)?);
+    binder.levels.current.grouping = Some(Grouping::default());
+    if let Some(condition) = &all.written.condition {
+        conditions.extend(
+            binder
+                .clause_condition(condition, "WHERE", "WHERE")?
+                .conjuncts(),
+        );
+    }
+    let items = binder.select_list(&all.written.columns)?;
+    let calls = binder.levels.current.grouping.take().unwrap_or_default();
+    group::refuse_single_use(
+        &parts,
+        conditions.iter().chain(items.iter().map(|(_, e)| e)),
+    )?;
+    let aggregates = group::group_aggregates(binder, calls, &mut parts)?;
+    let input = Box::new(match is_possible {
+        true => joined_parts(binder, all, branch, parts, conditions)?,
+        false => no_columns(),
+    });
+    let (mut expressions, mut columns) = (Vec::new(), Vec::new());
+    for (name, value) in items {
+        let (id, data_type, shown_as) = (binder.column_id(), value.data_type(), None);
+        let is_field = document::is_field(&binder.statement, &value);
+        document::note_field(&mut binder.statement, id, is_field);
+        columns.push((
+            id,
+            ResultColumn {
+                name,
+                data_type,
+                shown_as,
+                source: Default::default(),
+            },
+        ));
+        expressions.push((id, value));
+    }
+    let mut rel = Rel::Project { input, expressions };
+    if !is_possible {
+        let (columns, rows) = (rel.columns(), Vec::new());
+        rel = Rel::Values { columns, rows };
+    } else if !aggregates.is_empty() {
+        rel.map_expressions(&mut |e| {
+            let found = aggregates
+                .iter()
+                .find(|(id, _)| matches!(e, Expr::Column { id: own, .. } if own == *id));
+            Ok::<_, Failure>(found.map_or(e, |(_, value)| value.clone()))
+        })?;
+    }
+    Ok(Query { rel, columns })
+}
+
+/// Binds the tables of a branch, and declares its element variables.
+fn parts(binder: &mut Binder<'_>, all: &Match<'_>, branch: &Branch) -> Result<Parts> {
+    let (elements, walks) = (Vec::new(), Vec::new());
+    let mut parts = Parts { elements, walks };
+    for (variable, table) in all.pattern.variables.iter().zip(&branch.tables) {
+        let rows = table
+            .map(|table| rows_for(binder, all, variable, table))
+            .transpose()?;
+        if let Some(rows) = &rows {
+            declare_element(binder, all, variable, rows)?;
         }
-        let mut rel = Rel::Project { input, expressions };
-        if !is_possible {
-            let (columns, rows) = (rel.columns(), Vec::new());
-            rel = Rel::Values { columns, rows };
-        } else if !aggregates.is_empty() {
-            rel.map_expressions(&mut |e| {
-                let found = aggregates
+        parts.elements.push(rows);
+    }
+    let mut groups = Vec::new();
+    for (at, hop) in all.pattern.hops.iter().enumerate() {
+        let variable = &all.pattern.variables[hop.edge];
+        let group = (variable.kind == Kind::Group).then(|| group::declare(binder, all, variable));
+        groups.push((at, group.transpose()?));
+    }
+    for (at, group) in groups {
+        let walk = group.map(|group| walk::bind(binder, all, branch, at, &parts, group));
+        parts.walks.push(walk.transpose()?);
+    }
+    Ok(parts)
+}
+
+/// The conditions of the vertices and of the single edges.
+fn element_conditions(
+    binder: &mut Binder<'_>,
+    all: &Match<'_>,
+    parts: &Parts,
+) -> Result<Vec<Expr>> {
+    let mut conditions = Vec::new();
+    for path in &all.written.paths {
+        let edges = path.edges.iter().filter(|edge| edge.quantifier.is_none());
+        let elements = path.vertices.iter().chain(edges.map(|edge| &edge.element));
+        for condition in elements.flat_map(|element| &element.condition) {
+            let bound = binder.clause_condition(condition, "WHERE", "element patterns")?;
+            conditions.extend(bound.conjuncts());
+        }
+    }
+    // They hold before a selector chooses paths, so they cannot be tested on its result.
+    let used: Vec<ColumnId> = conditions.iter().flat_map(columns_in).collect();
+    let mut of_paths = parts
+        .walks
+        .iter()
+        .flatten()
+        .flat_map(|open| open.walk.columns());
+    if of_paths.any(|(id, _)| used.contains(&id)) {
+        let failure = Failure::unsupported("a quantified path in the condition of an element");
+        return Err(failure.with_hint("Move the condition to the WHERE clause after the patterns."));
+    }
+    Ok(conditions)
+}
+
+/// The conditions that connect a hop with its two vertices.
+fn link_conditions(
+    binder: &mut Binder<'_>,
+    hop: &Hop<'_>,
+    at: usize,
+    branch: &Branch,
+    parts: &Parts,
+) -> Result<Vec<Expr>> {
+    let mut links = Vec::new();
+    if let Some(open) = &parts.walks[at] {
+        for end in &open.walk.ends {
+            links.extend(
+                end.columns
                     .iter()
-                    .find(|(id, _)| matches!(e, Expr::Column { id: own, .. } if own == *id));
-                Ok::<_, Failure>(found.map_or(e, |(_, value)| value.clone()))
-            })?;
-        }
-        Ok(Query { rel, columns })
-    }
-
-    /// Binds the tables of a branch, and declares its element variables.
-    fn parts(&mut self, all: &Match<'_>, branch: &Branch) -> Result<Parts> {
-        let (elements, walks) = (Vec::new(), Vec::new());
-        let mut parts = Parts { elements, walks };
-        for (variable, table) in all.pattern.variables.iter().zip(&branch.tables) {
-            let rows = table
-                .map(|table| self.rows_for(all, variable, table))
-                .transpose()?;
-            if let Some(rows) = &rows {
-                self.declare_element(all, variable, rows)?;
-            }
-            parts.elements.push(rows);
-        }
-        let mut groups = Vec::new();
-        for (at, hop) in all.pattern.hops.iter().enumerate() {
-            let variable = &all.pattern.variables[hop.edge];
-            let group = (variable.kind == Kind::Group).then(|| self.declare_group(all, variable));
-            groups.push((at, group.transpose()?));
-        }
-        for (at, group) in groups {
-            let walk = group.map(|group| self.walk(all, branch, at, &parts, group));
-            parts.walks.push(walk.transpose()?);
-        }
-        Ok(parts)
-    }
-
-    /// The conditions of the vertices and of the single edges.
-    fn element_conditions(&mut self, all: &Match<'_>, parts: &Parts) -> Result<Vec<Expr>> {
-        let mut conditions = Vec::new();
-        for path in &all.written.paths {
-            let edges = path.edges.iter().filter(|edge| edge.quantifier.is_none());
-            let elements = path.vertices.iter().chain(edges.map(|edge| &edge.element));
-            for condition in elements.flat_map(|element| &element.condition) {
-                let bound = self.clause_condition(condition, "WHERE", "element patterns")?;
-                conditions.extend(bound.conjuncts());
-            }
-        }
-        // They hold before a selector chooses paths, so they cannot be tested on its result.
-        let used: Vec<ColumnId> = conditions.iter().flat_map(columns_in).collect();
-        let mut of_paths = parts
-            .walks
-            .iter()
-            .flatten()
-            .flat_map(|open| open.walk.columns());
-        if of_paths.any(|(id, _)| used.contains(&id)) {
-            let failure = Failure::unsupported("a quantified path in the condition of an element");
-            return Err(
-                failure.with_hint("Move the condition to the WHERE clause after the patterns.")
+                    .zip(&end.key)
+                    .map(|((id, data_type), key)| {
+                        let own = Box::new(Expr::column(*id, *data_type));
+                        Expr::Compare(CompareOp::Eq, own, Box::new(key.clone()))
+                    }),
             );
         }
-        Ok(conditions)
+        return Ok(links);
     }
-
-    /// The conditions that connect a hop with its two vertices.
-    fn links(
-        &mut self,
-        hop: &Hop<'_>,
-        at: usize,
-        branch: &Branch,
-        parts: &Parts,
-    ) -> Result<Vec<Expr>> {
-        let mut links = Vec::new();
-        if let Some(open) = &parts.walks[at] {
-            for end in &open.walk.ends {
-                links.extend(
-                    end.columns
-                        .iter()
-                        .zip(&end.key)
-                        .map(|((id, data_type), key)| {
-                            let own = Box::new(Expr::column(*id, *data_type));
-                            Expr::Compare(CompareOp::Eq, own, Box::new(key.clone()))
-                        }),
-                );
-            }
-            return Ok(links);
-        }
-        let (edge, is_reversed) = (parts.element(hop.edge)?, branch.hops[at].is_reversed);
-        for (side, vertex) in hop.ends.into_iter().enumerate() {
-            let own = &edge.ends[side ^ usize::from(is_reversed)];
-            links.extend(self.equalities(own, &parts.element(vertex)?.key)?);
-        }
-        // An undirected pattern matches a loop once.
-        let [left, right] = hop.ends.map(|end| branch.table(end));
-        if is_reversed && hop.written.direction == Direction::Any && left == right {
-            links.push(Expr::all(self.equalities(&edge.ends[0], &edge.ends[1])?).negate());
-        }
-        Ok(links)
+    let (edge, is_reversed) = (parts.element(hop.edge)?, branch.hops[at].is_reversed);
+    for (side, vertex) in hop.ends.into_iter().enumerate() {
+        let own = &edge.ends[side ^ usize::from(is_reversed)];
+        links.extend(equalities(binder, own, &parts.element(vertex)?.key)?);
     }
-
-    fn equalities(&mut self, left: &[Expr], right: &[Expr]) -> Result<Vec<Expr>> {
-        let pairs = left.iter().cloned().zip(right.iter().cloned());
-        pairs
-            .map(|(l, r)| self.compare(CompareOp::Eq, l, r))
-            .collect()
+    // An undirected pattern matches a loop once.
+    let [left, right] = hop.ends.map(|end| branch.table(end));
+    if is_reversed && hop.written.direction == Direction::Any && left == right {
+        links.push(Expr::all(equalities(binder, &edge.ends[0], &edge.ends[1])?).negate());
     }
+    Ok(links)
+}
 
-    fn joined_parts(
-        &mut self,
-        all: &Match<'_>,
-        branch: &Branch,
-        parts: Parts,
-        mut conditions: Vec<Expr>,
-    ) -> Result<Rel> {
-        let mut links = Vec::new();
-        for (at, hop) in all.pattern.hops.iter().enumerate() {
-            links.extend(self.links(hop, at, branch, &parts)?);
-        }
-        let elements = parts.elements.into_iter().flatten().map(|rows| {
-            // The planner moves no condition with a subquery, and this one may select the start of a walk.
-            let own: Vec<ColumnId> = visible(&rows.rel).into_iter().map(|(id, _)| id).collect();
-            let is_own = |e: &mut Expr| {
-                let used = columns_in(e);
-                let is_within = !used.is_empty() && used.iter().all(|id| own.contains(id));
-                is_within && e.has_subquery() && !e.is_volatile()
-            };
-            filtered(rows.rel, conditions.extract_if(.., is_own).collect())
-        });
-        let walks = parts
-            .walks
-            .into_iter()
-            .flatten()
-            .map(|open| Rel::Walk(Box::new(open.walk)));
-        let product = elements.chain(walks).reduce(|left, right| Rel::Join {
-            kind: JoinKind::Inner,
-            left: Box::new(left),
-            right: Box::new(right),
-            on: Expr::bool(true),
-        });
-        let mut rel = product.unwrap_or_else(no_columns);
-        if let Rel::Join { on, .. } = &mut rel {
-            *on = Expr::all(links);
-        }
-        Ok(filtered(rel, conditions))
+fn equalities(binder: &mut Binder<'_>, left: &[Expr], right: &[Expr]) -> Result<Vec<Expr>> {
+    let pairs = left.iter().cloned().zip(right.iter().cloned());
+    pairs
+        .map(|(l, r)| binder.compare(CompareOp::Eq, l, r))
+        .collect()
+}
+
+fn joined_parts(
+    binder: &mut Binder<'_>,
+    all: &Match<'_>,
+    branch: &Branch,
+    parts: Parts,
+    mut conditions: Vec<Expr>,
+) -> Result<Rel> {
+    let mut links = Vec::new();
+    for (at, hop) in all.pattern.hops.iter().enumerate() {
+        links.extend(link_conditions(binder, hop, at, branch, &parts)?);
     }
-
-    /// `UNION ALL` of queries, as a balanced tree.
-    fn union_of(&mut self, mut queries: Vec<Query>) -> Result<Query> {
-        if queries.len() <= 1 {
-            return queries
-                .pop()
-                .ok_or_else(|| Failure::internal("a pattern has no branch"));
-        }
-        let right = queries.split_off(queries.len() / 2);
-        let (mut left, mut right) = (self.union_of(queries)?, self.union_of(right)?);
-        let common = |((_, l), (_, r)): (&(_, ResultColumn), &(_, ResultColumn))| {
-            common_type("GRAPH_TABLE", [Some(l.data_type), Some(r.data_type)])
+    let elements = parts.elements.into_iter().flatten().map(|rows| {
+        // The planner moves no condition with a subquery, and this one may select the start of a walk.
+        let own: Vec<ColumnId> = visible(&rows.rel).into_iter().map(|(id, _)| id).collect();
+        let is_own = |e: &mut Expr| {
+            let used = columns_in(e);
+            let is_within = !used.is_empty() && used.iter().all(|id| own.contains(id));
+            is_within && e.has_subquery() && !e.is_volatile()
         };
-        let types = left.columns.iter().zip(&right.columns).map(common);
-        let types = types.collect::<Result<Vec<_>>>()?;
-        self.cast_output(&mut left, &types)?;
-        self.cast_output(&mut right, &types)?;
-        let columns: Vec<_> = left
-            .columns
-            .into_iter()
-            .map(|(_, c)| (self.column_id(), c))
-            .collect();
-        let rel = Rel::SetOperation {
-            kind: SetKind::Union,
-            all: true,
-            left: Box::new(left.rel),
-            right: Box::new(right.rel),
-            columns: columns.iter().map(|(id, c)| (*id, c.data_type)).collect(),
-        };
-        Ok(Query { rel, columns })
+        filtered(rows.rel, conditions.extract_if(.., is_own).collect())
+    });
+    let walks = parts
+        .walks
+        .into_iter()
+        .flatten()
+        .map(|open| Rel::Walk(Box::new(open.walk)));
+    let product = elements.chain(walks).reduce(|left, right| Rel::Join {
+        kind: JoinKind::Inner,
+        left: Box::new(left),
+        right: Box::new(right),
+        on: Expr::bool(true),
+    });
+    let mut rel = product.unwrap_or_else(no_columns);
+    if let Rel::Join { on, .. } = &mut rel {
+        *on = Expr::all(links);
     }
+    Ok(filtered(rel, conditions))
+}
+
+/// `UNION ALL` of queries, as a balanced tree.
+fn union_of(binder: &mut Binder<'_>, mut queries: Vec<Query>) -> Result<Query> {
+    if queries.len() <= 1 {
+        return queries
+            .pop()
+            .ok_or_else(|| Failure::internal("a pattern has no branch"));
+    }
+    let right = queries.split_off(queries.len() / 2);
+    let (mut left, mut right) = (union_of(binder, queries)?, union_of(binder, right)?);
+    let common = |((_, l), (_, r)): (&(_, ResultColumn), &(_, ResultColumn))| {
+        common_type("GRAPH_TABLE", [Some(l.data_type), Some(r.data_type)])
+    };
+    let types = left.columns.iter().zip(&right.columns).map(common);
+    let types = types.collect::<Result<Vec<_>>>()?;
+    binder.cast_output(&mut left, &types)?;
+    binder.cast_output(&mut right, &types)?;
+    let columns: Vec<_> = left
+        .columns
+        .into_iter()
+        .map(|(_, c)| (binder.column_id(), c))
+        .collect();
+    let rel = Rel::SetOperation {
+        kind: SetKind::Union,
+        all: true,
+        left: Box::new(left.rel),
+        right: Box::new(right.rel),
+        columns: columns.iter().map(|(id, c)| (*id, c.data_type)).collect(),
+    };
+    Ok(Query { rel, columns })
 }
 
 impl Match<'_> {

@@ -24,7 +24,8 @@ use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArgOperator};
 use super::{ElementRows, NamedGraph};
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, NamedRelation, fold_case};
-use crate::bind::{Binder, type_of};
+use crate::bind::state::Statement;
+use crate::bind::{Binder, document, type_of};
 
 const TEXT: DataType = DataType::Text(None);
 
@@ -166,216 +167,234 @@ fn type_of_keys(vertices: &[ElementRows], types: &[DataType]) -> Result<DataType
     Ok(TEXT)
 }
 
-impl Binder<'_> {
-    pub(in crate::bind) fn algorithm_relation(
-        &mut self,
-        algorithm: &'static Algorithm,
-        name: &ast::ObjectName,
-        arguments: &[FunctionArg],
-        alias: Option<&ast::TableAlias>,
-    ) -> Result<(Rel, NamedRelation)> {
-        self.statement.relation_id()?;
-        if let (Some(resolver), [only]) = (self.definition.resolver_mut(), &name_parts(name)?[..]) {
-            let parts = vec![ident(PG_CATALOG), ident(algorithm.name)];
-            resolver.edits.names.insert(only.span.start, parts);
-        }
-        let arguments = Arguments::of(algorithm, arguments)?;
-        let (call, inputs) = self.without_sets(|b| b.algorithm_call(algorithm, &arguments))?;
-        let columns = call.columns().into_iter();
-        let columns = columns.map(|(name, data_type)| NamedColumn {
-            name,
-            id: self.column_id(),
-            data_type,
-        });
-        let columns: Vec<NamedColumn> = columns.collect();
-        let rel = Rel::Algorithm {
-            call: Arc::new(call),
-            inputs,
-            columns: columns.iter().map(|c| (c.id, c.data_type)).collect(),
-        };
-        Ok((rel, named(algorithm.name.to_owned(), columns, alias)?))
+pub(in crate::bind) fn relation(
+    binder: &mut Binder<'_>,
+    algorithm: &'static Algorithm,
+    name: &ast::ObjectName,
+    arguments: &[FunctionArg],
+    alias: Option<&ast::TableAlias>,
+) -> Result<(Rel, NamedRelation)> {
+    binder.statement.relation_id()?;
+    if let (Some(resolver), [only]) = (binder.definition.resolver_mut(), &name_parts(name)?[..]) {
+        let parts = vec![ident(PG_CATALOG), ident(algorithm.name)];
+        resolver.edits.names.insert(only.span.start, parts);
     }
+    let arguments = Arguments::of(algorithm, arguments)?;
+    let (call, inputs) = binder.without_sets(|b| algorithm_call(b, algorithm, &arguments))?;
+    let columns = call.columns().into_iter();
+    let columns = columns.map(|(name, data_type)| NamedColumn {
+        name,
+        id: binder.column_id(),
+        data_type,
+    });
+    let columns: Vec<NamedColumn> = columns.collect();
+    let rel = Rel::Algorithm {
+        call: Arc::new(call),
+        inputs,
+        columns: columns.iter().map(|c| (c.id, c.data_type)).collect(),
+    };
+    Ok((rel, named(algorithm.name.to_owned(), columns, alias)?))
+}
 
-    /// The call and the inputs of its operator.
-    fn algorithm_call(
-        &mut self,
-        algorithm: &'static Algorithm,
-        arguments: &Arguments,
-    ) -> Result<(Call, Vec<Rel>)> {
-        let graph = self.graph_in_literal(arguments)?;
-        let (definition, weight) = (&graph.definition, arguments.literal("weight")?);
-        let positions = arguments.elements(definition, "vertices")?;
-        let tables = positions.iter().map(|at| &definition.elements[*at].alias);
-        let tables: Vec<String> = tables.cloned().collect();
-        let vertices = positions.iter();
-        let vertices = vertices.map(|at| self.element_rows(&graph, *at, &|_| false));
-        let vertices = vertices.collect::<Result<Vec<_>>>()?;
-        let types = vertices.iter().map(|rows| type_of_key(&rows.key));
-        let types = types.collect::<Result<Vec<_>>>()?;
-        let key_type = type_of_keys(&vertices, &types)?;
+/// The call and the inputs of its operator.
+fn algorithm_call(
+    binder: &mut Binder<'_>,
+    algorithm: &'static Algorithm,
+    arguments: &Arguments,
+) -> Result<(Call, Vec<Rel>)> {
+    let graph = graph_in_literal(binder, arguments)?;
+    let (definition, weight) = (&graph.definition, arguments.literal("weight")?);
+    let positions = arguments.elements(definition, "vertices")?;
+    let tables = positions.iter().map(|at| &definition.elements[*at].alias);
+    let tables: Vec<String> = tables.cloned().collect();
+    let vertices = positions.iter();
+    let vertices = vertices.map(|at| super::element_rows(binder, &graph, *at, &|_| false));
+    let vertices = vertices.collect::<Result<Vec<_>>>()?;
+    let types = vertices.iter().map(|rows| type_of_key(&rows.key));
+    let types = types.collect::<Result<Vec<_>>>()?;
+    let key_type = type_of_keys(&vertices, &types)?;
 
-        let (options, row) = self.algorithm_options(arguments)?;
-        let mut inputs = vec![row, self.source_keys(arguments, key_type)?];
-        for (mut rows, own) in vertices.into_iter().zip(&types) {
-            let key = self.single_key(&mut rows.rel, rows.key, [*own, key_type])?;
-            let key = self.coerce(key, key_type)?;
-            inputs.push(self.projection(rows.rel, vec![key]));
+    let (options, row) = algorithm_options(binder, arguments)?;
+    let mut inputs = vec![row, source_keys(binder, arguments, key_type)?];
+    for (mut rows, own) in vertices.into_iter().zip(&types) {
+        let key = single_key(binder, &mut rows.rel, rows.key, [*own, key_type])?;
+        let key = binder.coerce(key, key_type)?;
+        inputs.push(projection(&mut binder.statement, rows.rel, vec![key]));
+    }
+    let mut all_ends = Vec::new();
+    for at in arguments.elements(definition, "edges")? {
+        let edge = &definition.elements[at];
+        let table = |end: usize| positions.iter().position(|at| *at == end);
+        let Some([Some(from), Some(to)]) = edge.ends.map(|ends| ends.map(table)) else {
+            continue;
+        };
+        let mut rows = super::element_rows(binder, &graph, at, &|name| Some(name) == weight)?;
+        let mut values = Vec::new();
+        for (key, table) in rows.ends.into_iter().zip([from, to]) {
+            values.push(single_key(
+                binder,
+                &mut rows.rel,
+                key,
+                [types[table], key_type],
+            )?);
         }
-        let mut all_ends = Vec::new();
-        for at in arguments.elements(definition, "edges")? {
-            let edge = &definition.elements[at];
-            let table = |end: usize| positions.iter().position(|at| *at == end);
-            let Some([Some(from), Some(to)]) = edge.ends.map(|ends| ends.map(table)) else {
-                continue;
+        if let Some(name) = weight {
+            values.push(edge_weight(binder, rows.properties.pop(), name, edge)?);
+        }
+        inputs.push(projection(&mut binder.statement, rows.rel, values));
+        all_ends.push([from, to]);
+    }
+    let call = Call {
+        algorithm,
+        graph: definition.name().wanted(),
+        options,
+        source_table: arguments.source_table(&tables)?,
+        tables,
+        ends: all_ends,
+        is_weighted: weight.is_some(),
+        key_type,
+    };
+    Ok((call, inputs))
+}
+
+/// The graph that the first argument names. In a definition the literal gets its schema, and follows a rename.
+fn graph_in_literal(binder: &mut Binder<'_>, arguments: &Arguments) -> Result<NamedGraph> {
+    let (schema, name) = relation_name(arguments.literal("graph")?.unwrap_or_default())?;
+    let graph = super::graph_named(binder, schema.as_deref(), &name)?;
+    if let (Some(resolver), Some(ast::Expr::Value(literal))) =
+        (binder.definition.resolver_mut(), arguments.0.get("graph"))
+    {
+        let name = qualified(&resolver.name_afterwards(graph.definition.name()));
+        let text = ast::Expr::value(ast::Value::SingleQuotedString(name));
+        resolver.edits.operands.insert(literal.span.start, text);
+    }
+    Ok(graph)
+}
+
+/// The names of the options that are expressions, and a row of their values.
+fn algorithm_options(binder: &mut Binder<'_>, arguments: &Arguments) -> Result<(Vec<String>, Rel)> {
+    let (mut names, mut values) = (Vec::new(), Vec::new());
+    for (name, written) in &arguments.0 {
+        if let Some(wanted) = Options::type_of(name) {
+            let value = binder.beside(written)?;
+            values.push(algorithm_argument(binder, name, value, wanted)?);
+            names.push(name.clone());
+        }
+    }
+    Ok((names, row_of(&mut binder.statement, values)))
+}
+
+fn algorithm_argument(
+    binder: &mut Binder<'_>,
+    name: &str,
+    value: Expr,
+    wanted: DataType,
+) -> Result<Expr> {
+    let fits = |from: DataType| match (from.element_or_self(), wanted.element_or_self()) {
+        (DataType::Record(_), DataType::Record(_)) => {
+            matches!(from, DataType::Array(_)) == matches!(wanted, DataType::Array(_))
+        }
+        _ => casts_implicitly(from, wanted),
+    };
+    match type_of(&value)
+        .filter(|from| !fits(*from) && !document::is_field(&binder.statement, &value))
+    {
+        None => binder.coerce(value, wanted),
+        Some(from) => {
+            let (wanted, from) = (wanted.plain_name(), from.plain_name());
+            let message = format!("argument \"{name}\" must be type {wanted}, not type {from}");
+            Err(Failure::new(SqlState::DatatypeMismatch, message))
+        }
+    }
+}
+
+/// The key that `source` gives, or the elements of the array `sources`.
+fn source_keys(binder: &mut Binder<'_>, arguments: &Arguments, key_type: DataType) -> Result<Rel> {
+    let wanted = match is_integer(key_type) {
+        true => DataType::Int8,
+        false => key_type,
+    };
+    let mut rel = row_of(&mut binder.statement, Vec::new());
+    let key = match (arguments.0.get("source"), arguments.0.get("sources")) {
+        (Some(written), _) => binder.beside(written)?,
+        (_, Some(written)) => {
+            let mut keys = binder.beside(written)?;
+            if let Some(element) = ArrayElement::of(wanted) {
+                keys = algorithm_argument(binder, "sources", keys, DataType::Array(element))?;
+            }
+            let (id, (call, element)) = (binder.column_id(), binder.unnested(keys)?);
+            rel = Rel::Expand {
+                input: Box::new(rel),
+                calls: vec![(id, call)],
             };
-            let mut rows = self.element_rows(&graph, at, &|name| Some(name) == weight)?;
-            let mut values = Vec::new();
-            for (key, table) in rows.ends.into_iter().zip([from, to]) {
-                values.push(self.single_key(&mut rows.rel, key, [types[table], key_type])?);
-            }
-            if let Some(name) = weight {
-                values.push(self.edge_weight(rows.properties.pop(), name, edge)?);
-            }
-            inputs.push(self.projection(rows.rel, values));
-            all_ends.push([from, to]);
+            Expr::column(id, element)
         }
-        let call = Call {
-            algorithm,
-            graph: definition.name().wanted(),
-            options,
-            source_table: arguments.source_table(&tables)?,
-            tables,
-            ends: all_ends,
-            is_weighted: weight.is_some(),
-            key_type,
-        };
-        Ok((call, inputs))
-    }
+        _ => return Ok(rel),
+    };
+    let key = algorithm_argument(binder, "source", key, wanted)?;
+    Ok(projection(&mut binder.statement, rel, vec![key]))
+}
 
-    /// The graph that the first argument names. In a definition the literal gets its schema, and follows a rename.
-    fn graph_in_literal(&mut self, arguments: &Arguments) -> Result<NamedGraph> {
-        let (schema, name) = relation_name(arguments.literal("graph")?.unwrap_or_default())?;
-        let graph = self.graph_named(schema.as_deref(), &name)?;
-        if let (Some(resolver), Some(ast::Expr::Value(literal))) =
-            (self.definition.resolver_mut(), arguments.0.get("graph"))
-        {
-            let name = qualified(&resolver.name_afterwards(graph.definition.name()));
-            let text = ast::Expr::value(ast::Value::SingleQuotedString(name));
-            resolver.edits.operands.insert(literal.span.start, text);
+/// The columns of a key as one value. `own`: the type of its vertex table's key. Integers keep their width.
+fn single_key(
+    binder: &mut Binder<'_>,
+    rel: &mut Rel,
+    mut columns: Vec<Expr>,
+    [own, key_type]: [DataType; 2],
+) -> Result<Expr> {
+    let key = match own {
+        DataType::Record(row) => {
+            // A row value with a NULL in it would equal another one.
+            let is_set = |e: &Expr| Expr::Not(Box::new(Expr::IsNull(Box::new(e.clone()))));
+            let input = Box::new(std::mem::replace(
+                rel,
+                row_of(&mut binder.statement, Vec::new()),
+            ));
+            let predicate = Expr::all(columns.iter().map(is_set).collect());
+            *rel = Rel::Filter { input, predicate };
+            let fields = row.fields().unwrap_or_default();
+            let pairs = columns.into_iter().zip(fields.iter());
+            let values = pairs.map(|(column, field)| binder.coerce(column, field.data_type));
+            let values = values.collect::<Result<_>>()?;
+            binder.make_row(row, values)?
         }
-        Ok(graph)
+        _ => columns.swap_remove(0),
+    };
+    match is_integer(key_type) {
+        true => Ok(key),
+        false => binder.convert(key, key_type, true),
     }
+}
 
-    /// The names of the options that are expressions, and a row of their values.
-    fn algorithm_options(&mut self, arguments: &Arguments) -> Result<(Vec<String>, Rel)> {
-        let (mut names, mut values) = (Vec::new(), Vec::new());
-        for (name, written) in &arguments.0 {
-            if let Some(wanted) = Options::type_of(name) {
-                let value = self.beside(written)?;
-                values.push(self.algorithm_argument(name, value, wanted)?);
-                names.push(name.clone());
-            }
-        }
-        Ok((names, self.row_of(values)))
+fn edge_weight(
+    binder: &mut Binder<'_>,
+    property: Option<(String, Expr)>,
+    name: &str,
+    edge: &Element,
+) -> Result<Expr> {
+    let Some((_, value)) = property else {
+        let message = format!("edge table \"{}\" has no property \"{name}\"", edge.alias);
+        return Err(Failure::new(SqlState::UndefinedColumn, message));
+    };
+    algorithm_argument(binder, "weight", value, DataType::Float8)
+}
+
+fn projection(statement: &mut Statement, input: Rel, values: Vec<Expr>) -> Rel {
+    Rel::Project {
+        input: Box::new(input),
+        expressions: values
+            .into_iter()
+            .map(|e| (statement.column_id(), e))
+            .collect(),
     }
+}
 
-    fn algorithm_argument(&mut self, name: &str, value: Expr, wanted: DataType) -> Result<Expr> {
-        let fits = |from: DataType| match (from.element_or_self(), wanted.element_or_self()) {
-            (DataType::Record(_), DataType::Record(_)) => {
-                matches!(from, DataType::Array(_)) == matches!(wanted, DataType::Array(_))
-            }
-            _ => casts_implicitly(from, wanted),
-        };
-        match type_of(&value).filter(|from| !fits(*from) && !self.is_field(&value)) {
-            None => self.coerce(value, wanted),
-            Some(from) => {
-                let (wanted, from) = (wanted.plain_name(), from.plain_name());
-                let message = format!("argument \"{name}\" must be type {wanted}, not type {from}");
-                Err(Failure::new(SqlState::DatatypeMismatch, message))
-            }
-        }
-    }
-
-    /// The key that `source` gives, or the elements of the array `sources`.
-    fn source_keys(&mut self, arguments: &Arguments, key_type: DataType) -> Result<Rel> {
-        let wanted = match is_integer(key_type) {
-            true => DataType::Int8,
-            false => key_type,
-        };
-        let mut rel = self.row_of(Vec::new());
-        let key = match (arguments.0.get("source"), arguments.0.get("sources")) {
-            (Some(written), _) => self.beside(written)?,
-            (_, Some(written)) => {
-                let mut keys = self.beside(written)?;
-                if let Some(element) = ArrayElement::of(wanted) {
-                    keys = self.algorithm_argument("sources", keys, DataType::Array(element))?;
-                }
-                let (id, (call, element)) = (self.column_id(), self.unnested(keys)?);
-                rel = Rel::Expand {
-                    input: Box::new(rel),
-                    calls: vec![(id, call)],
-                };
-                Expr::column(id, element)
-            }
-            _ => return Ok(rel),
-        };
-        let key = self.algorithm_argument("source", key, wanted)?;
-        Ok(self.projection(rel, vec![key]))
-    }
-
-    /// The columns of a key as one value. `own`: the type of its vertex table's key. Integers keep their width.
-    fn single_key(
-        &mut self,
-        rel: &mut Rel,
-        mut columns: Vec<Expr>,
-        [own, key_type]: [DataType; 2],
-    ) -> Result<Expr> {
-        let key = match own {
-            DataType::Record(row) => {
-                // A row value with a NULL in it would equal another one.
-                let is_set = |e: &Expr| Expr::Not(Box::new(Expr::IsNull(Box::new(e.clone()))));
-                let input = Box::new(std::mem::replace(rel, self.row_of(Vec::new())));
-                let predicate = Expr::all(columns.iter().map(is_set).collect());
-                *rel = Rel::Filter { input, predicate };
-                let fields = row.fields().unwrap_or_default();
-                let pairs = columns.into_iter().zip(fields.iter());
-                let values = pairs.map(|(column, field)| self.coerce(column, field.data_type));
-                let values = values.collect::<Result<_>>()?;
-                self.make_row(row, values)?
-            }
-            _ => columns.swap_remove(0),
-        };
-        match is_integer(key_type) {
-            true => Ok(key),
-            false => self.convert(key, key_type, true),
-        }
-    }
-
-    fn edge_weight(
-        &mut self,
-        property: Option<(String, Expr)>,
-        name: &str,
-        edge: &Element,
-    ) -> Result<Expr> {
-        let Some((_, value)) = property else {
-            let message = format!("edge table \"{}\" has no property \"{name}\"", edge.alias);
-            return Err(Failure::new(SqlState::UndefinedColumn, message));
-        };
-        self.algorithm_argument("weight", value, DataType::Float8)
-    }
-
-    fn projection(&mut self, input: Rel, values: Vec<Expr>) -> Rel {
-        Rel::Project {
-            input: Box::new(input),
-            expressions: values.into_iter().map(|e| (self.column_id(), e)).collect(),
-        }
-    }
-
-    fn row_of(&mut self, values: Vec<Expr>) -> Rel {
-        let columns = values.iter().map(|e| (self.column_id(), e.data_type()));
-        Rel::Values {
-            columns: columns.collect(),
-            rows: vec![values],
-        }
+fn row_of(statement: &mut Statement, values: Vec<Expr>) -> Rel {
+    let columns = values
+        .iter()
+        .map(|e| (statement.column_id(), e.data_type()));
+    Rel::Values {
+        columns: columns.collect(),
+        rows: vec![values],
     }
 }

@@ -14,7 +14,7 @@ use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState
 use sqlparser::ast;
 
 use crate::bind::name::{NamedColumn, NamedRelation};
-use crate::bind::{Binder, view_of};
+use crate::bind::{Binder, resolution, view_of};
 use crate::context::BindContext;
 
 /// An element table with its defaults filled in.
@@ -42,10 +42,10 @@ pub fn graph_of(
     statement: &CreateGraph,
     context: &BindContext<'_>,
 ) -> Result<PropertyGraph> {
-    let mut binder = Binder::recording(context);
+    let mut binder = resolution::recording(context);
     let mut tables: Vec<Table> = Vec::new();
     for written in &statement.tables {
-        let table = binder.element_table(written)?;
+        let table = element_table(&mut binder, written)?;
         let alias = &table.relation.name;
         if tables.iter().any(|other| other.relation.name == *alias) {
             let message = format!("alias \"{alias}\" used more than once as element table");
@@ -62,7 +62,7 @@ pub fn graph_of(
             ends.push(vertex);
             columns.extend(key);
         }
-        let (labels, properties) = binder.element_labels(table, &mut declared)?;
+        let (labels, properties) = element_labels(&mut binder, table, &mut declared)?;
         let columns = columns.iter().map(|column| Sql::name(&column.name));
         let values = columns.chain(properties.iter().map(|(_, value)| item(value)));
         let items = values.map(|value| {
@@ -238,87 +238,89 @@ fn properties_of(table: &Table, written: &Properties) -> Result<Vec<(String, ast
 /// The labels of an element table, and the names and values of all their properties.
 type Labels = (Vec<Label>, Vec<(String, ast::Expr)>);
 
-impl Binder<'_> {
-    fn element_table<'t>(&mut self, written: &'t ElementTable) -> Result<Table<'t>> {
-        let (schema, name, span) = schema_and_name(&written.table)?;
-        let alias = written.alias.as_ref().map_or(Ok(name.clone()), fold)?;
-        let (_, mut relation) = self.table(&written.table, None)?;
-        let (catalog, name) = (
-            &self.context.catalog,
-            self.relation_name(schema.as_deref(), &name),
-        );
-        if name.is_temporary() {
-            return Err(Failure::unsupported(
-                "a temporary table in a property graph",
-            ));
-        }
-        if catalog.collection(&name).is_none() && catalog.view(&name).is_none() {
-            let message = format!("\"{name}\" is not a table or a view of a user");
-            return Err(self.at(Failure::new(SqlState::WrongObjectType, message), span));
-        }
-        if let Some(table) = catalog.collection(&name) {
-            table.refuse_partitioned("a property graph")?;
-        }
-        (relation.name, relation.schema) = (alias, None);
-        let mut table = Table {
-            written,
-            relation,
-            key: Vec::new(),
-        };
-        table.key = match table.collection() {
-            _ if !written.key.is_empty() => table.listed(&written.key)?,
-            Some(of) if of.has_primary_key() => table.at(&of.key)?,
-            // Its rows have an identity of their own.
-            Some(_) if written.ends.is_some() => Vec::new(),
-            _ => {
-                let alias = &table.relation.name;
-                let message = format!("element table \"{alias}\" has no primary key");
-                return Err(invalid(message).with_hint("Add a KEY clause."));
-            }
-        };
-        Ok(table)
+fn element_table<'t>(binder: &mut Binder<'_>, written: &'t ElementTable) -> Result<Table<'t>> {
+    let (schema, name, span) = schema_and_name(&written.table)?;
+    let alias = written.alias.as_ref().map_or(Ok(name.clone()), fold)?;
+    let (_, mut relation) = binder.table(&written.table, None)?;
+    let (catalog, name) = (
+        &binder.context.catalog,
+        binder.relation_name(schema.as_deref(), &name),
+    );
+    if name.is_temporary() {
+        return Err(Failure::unsupported(
+            "a temporary table in a property graph",
+        ));
     }
+    if catalog.collection(&name).is_none() && catalog.view(&name).is_none() {
+        let message = format!("\"{name}\" is not a table or a view of a user");
+        return Err(binder.at(Failure::new(SqlState::WrongObjectType, message), span));
+    }
+    if let Some(table) = catalog.collection(&name) {
+        table.refuse_partitioned("a property graph")?;
+    }
+    (relation.name, relation.schema) = (alias, None);
+    let mut table = Table {
+        written,
+        relation,
+        key: Vec::new(),
+    };
+    table.key = match table.collection() {
+        _ if !written.key.is_empty() => table.listed(&written.key)?,
+        Some(of) if of.has_primary_key() => table.at(&of.key)?,
+        // Its rows have an identity of their own.
+        Some(_) if written.ends.is_some() => Vec::new(),
+        _ => {
+            let alias = &table.relation.name;
+            let message = format!("element table \"{alias}\" has no primary key");
+            return Err(invalid(message).with_hint("Add a KEY clause."));
+        }
+    };
+    Ok(table)
+}
 
-    fn element_labels(&mut self, table: &Table, declared: &mut Declared) -> Result<Labels> {
-        let (alias, mut labels) = (&table.relation.name, Vec::<Label>::new());
-        let (mut values, mut bound) = (Vec::new(), BTreeMap::new());
-        for label in &table.written.labels {
-            let name = label.name.as_ref().map_or(Ok(alias.clone()), fold)?;
-            if labels.iter().any(|other| other.name == name) {
-                let message = format!("label \"{name}\" specified more than once");
+fn element_labels(
+    binder: &mut Binder<'_>,
+    table: &Table,
+    declared: &mut Declared,
+) -> Result<Labels> {
+    let (alias, mut labels) = (&table.relation.name, Vec::<Label>::new());
+    let (mut values, mut bound) = (Vec::new(), BTreeMap::new());
+    for label in &table.written.labels {
+        let name = label.name.as_ref().map_or(Ok(alias.clone()), fold)?;
+        if labels.iter().any(|other| other.name == name) {
+            let message = format!("label \"{name}\" specified more than once");
+            return Err(Failure::new(SqlState::DuplicateObject, message));
+        }
+        let (mut properties, mut names) = (Vec::new(), BTreeSet::new());
+        for (property, written) in properties_of(table, &label.properties)? {
+            if !names.insert(property.clone()) {
+                let message = format!("property \"{property}\" specified more than once");
                 return Err(Failure::new(SqlState::DuplicateObject, message));
             }
-            let (mut properties, mut names) = (Vec::new(), BTreeSet::new());
-            for (property, written) in properties_of(table, &label.properties)? {
-                if !names.insert(property.clone()) {
-                    let message = format!("property \"{property}\" specified more than once");
-                    return Err(Failure::new(SqlState::DuplicateObject, message));
+            let value = super::over_element(binder, table.relation.clone(), |b| b.typed(&written))?;
+            declared.check_type(&property, plain(value.data_type()))?;
+            match bound.get(&property) {
+                Some(earlier) if value.is_equivalent(earlier) => {}
+                Some(_) => {
+                    return Err(invalid(format!(
+                        "property \"{property}\" of element table \"{alias}\" has different expressions"
+                    )));
                 }
-                let value = self.over_element(table.relation.clone(), |b| b.typed(&written))?;
-                declared.check_type(&property, plain(value.data_type()))?;
-                match bound.get(&property) {
-                    Some(earlier) if value.is_equivalent(earlier) => {}
-                    Some(_) => {
-                        return Err(invalid(format!(
-                            "property \"{property}\" of element table \"{alias}\" has different expressions"
-                        )));
-                    }
-                    None => {
-                        bound.insert(property.clone(), value);
-                        values.push((property.clone(), written));
-                    }
+                None => {
+                    bound.insert(property.clone(), value);
+                    values.push((property.clone(), written));
                 }
-                properties.push(property);
             }
-            if *declared.labels.entry(name.clone()).or_insert(names.clone()) != names {
-                return Err(invalid(format!(
-                    "label \"{name}\" has different properties in different element tables"
-                )));
-            }
-            labels.push(Label { name, properties });
+            properties.push(property);
         }
-        Ok((labels, values))
+        if *declared.labels.entry(name.clone()).or_insert(names.clone()) != names {
+            return Err(invalid(format!(
+                "label \"{name}\" has different properties in different element tables"
+            )));
+        }
+        labels.push(Label { name, properties });
     }
+    Ok((labels, values))
 }
 
 impl Declared {

@@ -15,7 +15,7 @@ use sqlparser::ast;
 
 use super::overload::Actual;
 use crate::bind::resolve::Resolver;
-use crate::bind::{Binder, Variables, bind_with};
+use crate::bind::{Binder, Variables, bind_with, lock};
 use crate::context::BindContext;
 
 impl Variables {
@@ -210,7 +210,7 @@ fn bind_statement(binder: &mut Binder<'_>, statement: &ast::Statement) -> Result
             binder.behind_with(query).map(drop)?;
         }
         ast::Statement::Query(query) if !query.locks.is_empty() => {
-            binder.locking(query).map(drop)?
+            lock::locking(binder, query).map(drop)?
         }
         ast::Statement::Query(query) => binder.query(query).map(drop)?,
         write => binder.write(write).map(drop)?,

@@ -11,8 +11,9 @@ use nodedb_types::schema::View;
 use nodedb_types::{Collection, CollectionId, DataType, IndexId, Result, budget};
 
 use super::RoutineState;
-use crate::bind::Binder;
 use crate::bind::resolve::Resolver;
+use crate::bind::write::trigger;
+use crate::bind::{Binder, define, domain, policy};
 use crate::context::BindContext;
 
 /// A stored text that can call routines.
@@ -44,17 +45,16 @@ impl RoutineState {
     }
 }
 
-impl Binder<'_> {
-    /// Records that the definition being resolved depends on an index, or on the primary key if `index` is `None`. See
-    /// [`CallSite::needed_indexes`].
-    pub(in crate::bind) fn need_index(&self, table: &Collection, index: Option<IndexId>) {
-        if self.definition.is_resolving() {
-            self.statement
-                .effects
-                .needed_indexes
-                .borrow_mut()
-                .push((table.id, index));
-        }
+/// Records that the definition being resolved depends on an index, or on the primary key if `index` is `None`. See
+/// [`CallSite::needed_indexes`].
+pub(in crate::bind) fn need_index(binder: &Binder<'_>, table: &Collection, index: Option<IndexId>) {
+    if binder.definition.is_resolving() {
+        binder
+            .statement
+            .effects
+            .needed_indexes
+            .borrow_mut()
+            .push((table.id, index));
     }
 }
 
@@ -138,21 +138,23 @@ impl CallSite<'_> {
                 binder.query(&parse::query(&view.query)?).map(drop)
             }
             CallSite::Policy(table, condition) => {
-                let (scan, _) = binder.scan_of(table)?;
+                let (scan, _) = define::scan_of(binder, table)?;
                 binder.source.policy_reads = Some(condition.reads.clone());
                 let written = parse::expression(&condition.text)?;
-                binder.new_policy(table, &scan.columns, &written).map(drop)
+                policy::new_policy(binder, table, &scan.columns, &written).map(drop)
             }
             CallSite::Body(routine) => super::body::bind_stored(binder, routine),
-            CallSite::When(table, text) => binder.when(table, &parse::expression(text)?).map(drop),
+            CallSite::When(table, text) => {
+                trigger::when(binder, table, &parse::expression(text)?).map(drop)
+            }
             CallSite::Default(text) => binder.beside(&parse::expression(text)?).map(drop),
             CallSite::OfValue(of, text) => {
                 let id = binder.column_id();
-                binder.domain_condition(text, id, of).map(drop)
+                domain::condition(binder, text, id, of).map(drop)
             }
             CallSite::OfRow(table, text) => {
-                let (_, relation) = binder.scan_of(table)?;
-                binder.over(table, &relation, text).map(drop)
+                let (_, relation) = define::scan_of(binder, table)?;
+                define::over(binder, table, &relation, text).map(drop)
             }
         }
     }

@@ -114,7 +114,7 @@ pub fn declared_type(written: &TypeName, context: &BindContext<'_>) -> Result<De
             }
             found.data_type
         }
-        TypeName::OfColumn(name) => binder.column_type(name)?,
+        TypeName::OfColumn(name) => column_type(&mut binder, name)?,
     };
     Ok(match data_type.user_name() {
         Some(name) => Declared::Named {
@@ -125,27 +125,25 @@ pub fn declared_type(written: &TypeName, context: &BindContext<'_>) -> Result<De
     })
 }
 
-impl Binder<'_> {
-    /// `table.column%TYPE`.
-    fn column_type(&mut self, name: &ast::ObjectName) -> Result<DataType> {
-        let parts = name_parts(name)?;
-        let Some((column, table @ [_, ..])) = parts.split_last() else {
-            let message = format!("improper %TYPE reference (too few dotted names): {name}");
-            return Err(Failure::new(SqlState::SyntaxError, message));
-        };
-        let table: Vec<ast::Ident> = table.iter().map(|part| (*part).clone()).collect();
-        self.definition.begin().is_view = true;
-        let (_, relation) = self.table(&table.into(), None)?;
-        let column = fold_case(column);
-        let found = relation.columns.iter().find(|known| known.name == column);
-        found.map(|found| found.data_type).ok_or_else(|| {
-            let message = format!(
-                "column \"{column}\" of relation \"{}\" does not exist",
-                relation.name
-            );
-            Failure::new(SqlState::UndefinedColumn, message)
-        })
-    }
+/// `table.column%TYPE`.
+fn column_type(binder: &mut Binder<'_>, name: &ast::ObjectName) -> Result<DataType> {
+    let parts = name_parts(name)?;
+    let Some((column, table @ [_, ..])) = parts.split_last() else {
+        let message = format!("improper %TYPE reference (too few dotted names): {name}");
+        return Err(Failure::new(SqlState::SyntaxError, message));
+    };
+    let table: Vec<ast::Ident> = table.iter().map(|part| (*part).clone()).collect();
+    binder.definition.begin().is_view = true;
+    let (_, relation) = binder.table(&table.into(), None)?;
+    let column = fold_case(column);
+    let found = relation.columns.iter().find(|known| known.name == column);
+    found.map(|found| found.data_type).ok_or_else(|| {
+        let message = format!(
+            "column \"{column}\" of relation \"{}\" does not exist",
+            relation.name
+        );
+        Failure::new(SqlState::UndefinedColumn, message)
+    })
 }
 
 fn add_parameter(

@@ -16,7 +16,7 @@ pub(super) mod define;
 mod inline;
 mod overload;
 pub mod plpgsql;
-mod statement;
+pub(super) mod statement;
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArgOperator};
 use sqlparser::tokenizer::{Location, Span};
 
 use super::name::{Scope, fold_case};
-use super::{Binder, type_of};
+use super::{Binder, catalog, document, domain, type_of, variable, view};
 use overload::{Actual, Candidate, Given, Wanted};
 
 /// Words of the grammar that look like calls.
@@ -143,7 +143,7 @@ impl Binder<'_> {
         }
         if schema.is_none()
             && let Ok(arguments) = self.plain_arguments(call)
-            && let Some(call) = self.catalog_call(&name, &arguments)?
+            && let Some(call) = catalog::bind_call(self, &name, &arguments)?
         {
             return Ok(Some(call));
         }
@@ -172,7 +172,7 @@ impl Binder<'_> {
     fn scalar_call(&mut self, chosen: Chosen) -> Result<Expr> {
         let (callee, arguments) = (chosen.callee, chosen.arguments);
         let routine = callee.routine.clone();
-        if let Some(inlined) = self.inlined(&callee, &arguments)? {
+        if let Some(inlined) = inline::inlined(self, &callee, &arguments)? {
             return self.as_declared(inlined, &routine.returns);
         }
         if self.statement.routines.is_of_row {
@@ -293,7 +293,7 @@ impl Binder<'_> {
                 _ => return Err(Failure::unsupported("* as the argument of a routine")),
             };
             // A field of a document takes the type that is wanted.
-            types.push(type_of(&value).filter(|_| !self.is_field(&value)));
+            types.push(type_of(&value).filter(|_| !document::is_field(&self.statement, &value)));
             values.push(value);
         }
         let given = Given {
@@ -507,7 +507,7 @@ impl Binder<'_> {
         self.pin_type(found);
         // A view that calls the routine names the columns of a table's row type.
         if self.definition.is_view() && self.context.catalog.user_type(name).is_none() {
-            self.depend_on(name.clone());
+            view::depend_on(&mut self.source, name.clone());
         }
         Ok(found)
     }
@@ -522,7 +522,7 @@ impl Binder<'_> {
     /// An argument or a result, with the checks of its domain if it has one.
     fn as_declared(&mut self, value: Expr, declared: &Declared) -> Result<Expr> {
         match self.domain_of(declared) {
-            Some(domain) => self.in_domain(value, domain),
+            Some(domain) => domain::in_domain(self, value, domain),
             None => Ok(value),
         }
     }
@@ -543,7 +543,7 @@ impl Binder<'_> {
         }
         for (at, parameter) in routine.parameters.iter().enumerate() {
             if let Some(text) = parameter.default.as_ref().filter(|_| values[at].is_empty()) {
-                let value = self.without_variables(|binder| {
+                let value = variable::without_variables(self, |binder| {
                     let value = binder.default_argument(&parse::expression(text)?)?;
                     match (declared[at], type_of(&value)) {
                         (Wanted::Is(to), None) => binder.coerce(value, to),
@@ -591,7 +591,7 @@ impl Binder<'_> {
             binder.levels.scopes.pop();
             bound
         };
-        let bound = self.unresolved(|binder| binder.seeing(0, bind));
+        let bound = super::resolve::unresolved(self, |binder| binder.seeing(0, bind));
         self.source.path = path;
         bound
     }

@@ -17,151 +17,147 @@ use crate::bind::name::{NamedColumn, NamedRelation, fold_case};
 use crate::bind::set::no_columns;
 use crate::bind::{Binder, Template};
 
-impl Binder<'_> {
-    /// Binds a call of a routine in `FROM`. Returns `None` if the call does not resolve to a routine.
-    pub(in crate::bind) fn routine_relation(
-        &mut self,
-        name: &ast::ObjectName,
-        arguments: &[ast::FunctionArg],
-        with_ordinality: bool,
-        alias: Option<&ast::TableAlias>,
-    ) -> Result<Option<(Rel, NamedRelation)>> {
-        self.note_built_in(name);
-        let routines = self.routines_called(name)?;
-        if routines.is_empty() {
-            return Ok(None);
-        }
-        let written = self.without_sets(|b| b.written_arguments(arguments, Self::beside))?;
-        let Choice::Routine(mut chosen) =
-            self.choose(name, &routines, written, RoutineKind::Function)?
-        else {
-            return Ok(None);
-        };
-        self.statement.relation_id()?;
-        let defined = self.define_columns(&mut chosen.callee, alias);
-        defined.map_err(|failure| self.at(failure, name.span()))?;
-        let (routine, fields) = (chosen.callee.routine.clone(), chosen.callee.columns.clone());
-        let (id, call) = (self.column_id(), self.routine_rows(chosen));
-        let value = Expr::column(id, call.returns);
-        let value = self.as_declared(value, &routine.returns)?;
-        let mut calls = vec![(id, call)];
-        let mut shown = match fields.is_empty() {
-            false => self.row_fields(value)?,
-            true => {
-                let own = routine.outputs().next().and_then(|p| p.name.clone());
-                let own = own.or_else(|| alias.map(|alias| fold_case(&alias.name)));
-                vec![(own.unwrap_or_else(|| routine.name.to_string()), value)]
-            }
-        };
-        if with_ordinality {
-            let id = self.column_id();
-            calls.push((id, SetCall::ordinality()));
-            shown.push(("ordinality".to_owned(), Expr::column(id, DataType::Int8)));
-        }
-        let (mut columns, mut expressions) = (Vec::new(), Vec::new());
-        for (name, e) in shown {
-            let (id, data_type) = (self.column_id(), e.data_type());
-            expressions.push((id, e));
-            columns.push(NamedColumn {
-                name,
-                id,
-                data_type,
-            });
-        }
-        let input = Box::new(no_columns());
-        let input = Box::new(Rel::Expand { input, calls });
-        let mut relation = named(routine.name.to_string(), columns, alias)?;
-        relation.scalar = fields.is_empty() && !with_ordinality;
-        Ok(Some((Rel::Project { input, expressions }, relation)))
+/// Binds a call of a routine in `FROM`. Returns `None` if the call does not resolve to a routine.
+pub(in crate::bind) fn routine_relation(
+    binder: &mut Binder<'_>,
+    name: &ast::ObjectName,
+    arguments: &[ast::FunctionArg],
+    with_ordinality: bool,
+    alias: Option<&ast::TableAlias>,
+) -> Result<Option<(Rel, NamedRelation)>> {
+    binder.note_built_in(name);
+    let routines = binder.routines_called(name)?;
+    if routines.is_empty() {
+        return Ok(None);
     }
-
-    /// Gives a function that returns `record` the columns that its alias defines.
-    fn define_columns(
-        &mut self,
-        callee: &mut Callee,
-        alias: Option<&ast::TableAlias>,
-    ) -> Result<()> {
-        let mut columns = Vec::new();
-        for column in alias.iter().flat_map(|alias| &alias.columns) {
-            if let Some(written) = &column.data_type {
-                columns.push((fold_case(&column.name), self.resolve_type(written)?));
-            }
+    let written = binder.without_sets(|b| b.written_arguments(arguments, Binder::beside))?;
+    let Choice::Routine(mut chosen) =
+        binder.choose(name, &routines, written, RoutineKind::Function)?
+    else {
+        return Ok(None);
+    };
+    binder.statement.relation_id()?;
+    let defined = define_columns(binder, &mut chosen.callee, alias);
+    defined.map_err(|failure| binder.at(failure, name.span()))?;
+    let (routine, fields) = (chosen.callee.routine.clone(), chosen.callee.columns.clone());
+    let (id, call) = (binder.column_id(), binder.routine_rows(chosen));
+    let value = Expr::column(id, call.returns);
+    let value = binder.as_declared(value, &routine.returns)?;
+    let mut calls = vec![(id, call)];
+    let mut shown = match fields.is_empty() {
+        false => binder.row_fields(value)?,
+        true => {
+            let own = routine.outputs().next().and_then(|p| p.name.clone());
+            let own = own.or_else(|| alias.map(|alias| fold_case(&alias.name)));
+            vec![(own.unwrap_or_else(|| routine.name.to_string()), value)]
         }
-        let rule = match (callee.returns == RECORD, columns.is_empty()) {
-            (false, true) => return Ok(()),
-            (true, false) => {
-                callee.returns = DataType::Record(RowType::anonymous(columns.clone())?);
-                callee.columns = columns;
-                return Ok(());
-            }
-            (true, true) => "required for functions returning \"record\"",
-            _ if callee.columns.is_empty() => "only allowed for functions returning \"record\"",
-            _ if callee.routine.outputs().count() > 1 => {
-                "redundant for a function with OUT parameters"
-            }
-            _ => "redundant for a function returning a named composite type",
-        };
-        let message = format!("a column definition list is {rule}");
-        Err(Failure::new(SqlState::SyntaxError, message))
+    };
+    if with_ordinality {
+        let id = binder.column_id();
+        calls.push((id, SetCall::ordinality()));
+        shown.push(("ordinality".to_owned(), Expr::column(id, DataType::Int8)));
     }
-
-    /// Binds `CALL`. Returns a query that computes the arguments, the procedure's result columns, and the call itself.
-    pub(in crate::bind) fn procedure_call(
-        &mut self,
-        call: &ast::Function,
-    ) -> Result<(Template, Vec<ResultColumn>, ProcedureCall)> {
-        let arguments = match &call.args {
-            ast::FunctionArguments::List(list)
-                if list.duplicate_treatment.is_none()
-                    && list.clauses.is_empty()
-                    && call.over.is_none()
-                    && call.filter.is_none() =>
-            {
-                &list.args
-            }
-            _ => return Err(Failure::new(SqlState::SyntaxError, "syntax error in CALL")),
-        };
-        let routines = self.routines_called(&call.name)?;
-        let written = self.written_arguments(arguments, Self::beside)?;
-        if written.values.iter().any(Expr::has_subquery) {
-            let message = "cannot use subquery in CALL argument";
-            return Err(Failure::new(SqlState::FeatureNotSupported, message));
-        }
-        let choice = self.choose(&call.name, &routines, written, RoutineKind::Procedure)?;
-        let Choice::Routine(Chosen {
-            callee,
-            arguments,
-            positions,
-        }) = choice
-        else {
-            return Err(Failure::internal("a CALL without a procedure"));
-        };
-        let column = |name: &str, data_type| ResultColumn {
-            name: name.to_owned(),
+    let (mut columns, mut expressions) = (Vec::new(), Vec::new());
+    for (name, e) in shown {
+        let (id, data_type) = (binder.column_id(), e.data_type());
+        expressions.push((id, e));
+        columns.push(NamedColumn {
+            name,
+            id,
             data_type,
-            shown_as: None,
-            source: Default::default(),
-        };
-        let expressions: Vec<_> = arguments
-            .into_iter()
-            .map(|e| (self.column_id(), e))
-            .collect();
-        let columns = expressions
-            .iter()
-            .map(|(id, e)| (*id, column("", e.data_type())));
-        let (columns, input) = (columns.collect(), Box::new(no_columns()));
-        let rel = Rel::Project { input, expressions };
-        let (template, _) = self.read_template(Query { rel, columns })?;
-        let parameters = callee.routine.parameters.iter().enumerate();
-        let outputs = parameters.filter(|(_, parameter)| parameter.mode.is_output());
-        let outputs = outputs.map(|(at, _)| positions.iter().position(|known| *known == at));
-        let shown = callee
-            .columns
-            .iter()
-            .map(|(name, t)| column(name, *t))
-            .collect();
-        let outputs = outputs.collect();
-        let callee = Arc::new(callee);
-        Ok((template, shown, ProcedureCall { callee, outputs }))
+        });
     }
+    let input = Box::new(no_columns());
+    let input = Box::new(Rel::Expand { input, calls });
+    let mut relation = named(routine.name.to_string(), columns, alias)?;
+    relation.scalar = fields.is_empty() && !with_ordinality;
+    Ok(Some((Rel::Project { input, expressions }, relation)))
+}
+
+/// Gives a function that returns `record` the columns that its alias defines.
+fn define_columns(
+    binder: &mut Binder<'_>,
+    callee: &mut Callee,
+    alias: Option<&ast::TableAlias>,
+) -> Result<()> {
+    let mut columns = Vec::new();
+    for column in alias.iter().flat_map(|alias| &alias.columns) {
+        if let Some(written) = &column.data_type {
+            columns.push((fold_case(&column.name), binder.resolve_type(written)?));
+        }
+    }
+    let rule = match (callee.returns == RECORD, columns.is_empty()) {
+        (false, true) => return Ok(()),
+        (true, false) => {
+            callee.returns = DataType::Record(RowType::anonymous(columns.clone())?);
+            callee.columns = columns;
+            return Ok(());
+        }
+        (true, true) => "required for functions returning \"record\"",
+        _ if callee.columns.is_empty() => "only allowed for functions returning \"record\"",
+        _ if callee.routine.outputs().count() > 1 => "redundant for a function with OUT parameters",
+        _ => "redundant for a function returning a named composite type",
+    };
+    let message = format!("a column definition list is {rule}");
+    Err(Failure::new(SqlState::SyntaxError, message))
+}
+
+/// Binds `CALL`. Returns a query that computes the arguments, the procedure's result columns, and the call itself.
+pub(in crate::bind) fn procedure_call(
+    binder: &mut Binder<'_>,
+    call: &ast::Function,
+) -> Result<(Template, Vec<ResultColumn>, ProcedureCall)> {
+    let arguments = match &call.args {
+        ast::FunctionArguments::List(list)
+            if list.duplicate_treatment.is_none()
+                && list.clauses.is_empty()
+                && call.over.is_none()
+                && call.filter.is_none() =>
+        {
+            &list.args
+        }
+        _ => return Err(Failure::new(SqlState::SyntaxError, "syntax error in CALL")),
+    };
+    let routines = binder.routines_called(&call.name)?;
+    let written = binder.written_arguments(arguments, Binder::beside)?;
+    if written.values.iter().any(Expr::has_subquery) {
+        let message = "cannot use subquery in CALL argument";
+        return Err(Failure::new(SqlState::FeatureNotSupported, message));
+    }
+    let choice = binder.choose(&call.name, &routines, written, RoutineKind::Procedure)?;
+    let Choice::Routine(Chosen {
+        callee,
+        arguments,
+        positions,
+    }) = choice
+    else {
+        return Err(Failure::internal("a CALL without a procedure"));
+    };
+    let column = |name: &str, data_type| ResultColumn {
+        name: name.to_owned(),
+        data_type,
+        shown_as: None,
+        source: Default::default(),
+    };
+    let expressions: Vec<_> = arguments
+        .into_iter()
+        .map(|e| (binder.column_id(), e))
+        .collect();
+    let columns = expressions
+        .iter()
+        .map(|(id, e)| (*id, column("", e.data_type())));
+    let (columns, input) = (columns.collect(), Box::new(no_columns()));
+    let rel = Rel::Project { input, expressions };
+    let (template, _) = binder.read_template(Query { rel, columns })?;
+    let parameters = callee.routine.parameters.iter().enumerate();
+    let outputs = parameters.filter(|(_, parameter)| parameter.mode.is_output());
+    let outputs = outputs.map(|(at, _)| positions.iter().position(|known| *known == at));
+    let shown = callee
+        .columns
+        .iter()
+        .map(|(name, t)| column(name, *t))
+        .collect();
+    let outputs = outputs.collect();
+    let callee = Arc::new(callee);
+    Ok((template, shown, ProcedureCall { callee, outputs }))
 }

@@ -10,7 +10,7 @@ use nodedb_expr::rel::{Scan, WindowCall, WindowKind};
 use nodedb_types::limits::RANKINGS_MAX;
 
 use super::search::{
-    Shape, Windows, aggregate_of, ascending, compared, filtered, null, own_scans, page_end,
+    self, Shape, Windows, aggregate_of, ascending, compared, filtered, null, own_scans, page_end,
     sole_table,
 };
 use super::*;
@@ -103,162 +103,160 @@ fn wrong_call() -> Failure {
     )
 }
 
-impl Binder<'_> {
-    /// Binds a call of `rrf` (reciprocal rank fusion) as a window call. The rankings become the window's sort keys, and the
-    /// values of [`OPTIONS`] become the call's arguments.
-    pub(super) fn fusion_call(&mut self, call: &ast::Function) -> Result<WindowCall> {
-        let ast::FunctionArguments::List(list) = &call.args else {
-            return Err(wrong_call());
-        };
-        if call.over.is_some() || list.duplicate_treatment.is_some() || !list.clauses.is_empty() {
-            return Err(wrong_call());
-        }
-        let (mut order, mut options) = (Vec::new(), [None, None, None]);
-        for argument in &list.args {
-            let (name, value) = argument_parts(argument).ok_or_else(wrong_call)?;
-            let Some(name) = name else {
-                order.push(self.ranking(value)?);
-                continue;
-            };
-            let at = OPTIONS.iter().position(|(known, _)| *known == name);
-            let at = at.filter(|at| options[*at].is_none());
-            let at = at.ok_or_else(wrong_call)?;
-            options[at] = Some(self.fixed_argument(value, OPTIONS[at].1, &name)?);
-        }
-        if order.is_empty() {
-            return Err(wrong_call());
-        }
-        if order.len() > RANKINGS_MAX {
-            let message = format!("rrf can have at most {RANKINGS_MAX} rankings");
-            return Err(Failure::new(SqlState::TooManyArguments, message));
-        }
-        let options = options.into_iter().zip(OPTIONS);
-        let options = options.map(|(given, (_, data_type))| given.unwrap_or(null(data_type)));
-        Ok(WindowCall {
-            kind: WindowKind::Fusion,
-            arguments: options.collect(),
-            returns: DataType::Float8,
-            ..nodedb_planner::relational::row_number(Vec::new(), order)
-        })
+/// Binds a call of `rrf` (reciprocal rank fusion) as a window call. The rankings become the window's sort keys, and the
+/// values of [`OPTIONS`] become the call's arguments.
+pub(super) fn bind_call(binder: &mut Binder<'_>, call: &ast::Function) -> Result<WindowCall> {
+    let ast::FunctionArguments::List(list) = &call.args else {
+        return Err(wrong_call());
+    };
+    if call.over.is_some() || list.duplicate_treatment.is_some() || !list.clauses.is_empty() {
+        return Err(wrong_call());
     }
-
-    /// Binds an argument whose value must be known at planning time.
-    pub(super) fn fixed_argument(
-        &mut self,
-        e: &ast::Expr,
-        to: DataType,
-        name: &str,
-    ) -> Result<Expr> {
-        let bound = match (to, array::items_of(e)) {
-            (DataType::Array(element), Some(items)) => self.array_of(items, element)?,
-            _ => self.expr(e)?,
+    let (mut order, mut options) = (Vec::new(), [None, None, None]);
+    for argument in &list.args {
+        let (name, value) = argument_parts(argument).ok_or_else(wrong_call)?;
+        let Some(name) = name else {
+            order.push(ranking(binder, value)?);
+            continue;
         };
-        self.check_cast(&bound, to, Span::empty())?;
-        let varies = |part: &Expr| matches!(part, Expr::Column { .. } | Expr::Subquery(_));
-        if bound.any(varies) || bound.is_volatile() || bound.calls_routine() {
-            let what = format!("anything but a constant or a parameter as \"{name}\"");
-            return Err(Failure::unsupported(what));
-        }
-        self.convert(bound, to, true)
+        let at = OPTIONS.iter().position(|(known, _)| *known == name);
+        let at = at.filter(|at| options[*at].is_none());
+        let at = at.ok_or_else(wrong_call)?;
+        options[at] = Some(fixed_argument(binder, value, OPTIONS[at].1, &name)?);
     }
+    if order.is_empty() {
+        return Err(wrong_call());
+    }
+    if order.len() > RANKINGS_MAX {
+        let message = format!("rrf can have at most {RANKINGS_MAX} rankings");
+        return Err(Failure::new(SqlState::TooManyArguments, message));
+    }
+    let options = options.into_iter().zip(OPTIONS);
+    let options = options.map(|(given, (_, data_type))| given.unwrap_or(null(data_type)));
+    Ok(WindowCall {
+        kind: WindowKind::Fusion,
+        arguments: options.collect(),
+        returns: DataType::Float8,
+        ..nodedb_planner::relational::row_number(Vec::new(), order)
+    })
+}
 
-    /// The direction follows from the kind of value, so other expressions are refused.
-    fn ranking(&mut self, e: &ast::Expr) -> Result<SortKey> {
-        let expr = self.typed(e)?;
-        let mut extras = self.statement.extras.values().flatten();
-        let descending = matches!(&expr, Expr::Column { id, .. }
+/// Binds an argument whose value must be known at planning time.
+pub(super) fn fixed_argument(
+    binder: &mut Binder<'_>,
+    e: &ast::Expr,
+    to: DataType,
+    name: &str,
+) -> Result<Expr> {
+    let bound = match (to, array::items_of(e)) {
+        (DataType::Array(element), Some(items)) => binder.array_of(items, element)?,
+        _ => binder.expr(e)?,
+    };
+    binder.check_cast(&bound, to, Span::empty())?;
+    let varies = |part: &Expr| matches!(part, Expr::Column { .. } | Expr::Subquery(_));
+    if bound.any(varies) || bound.is_volatile() || bound.calls_routine() {
+        let what = format!("anything but a constant or a parameter as \"{name}\"");
+        return Err(Failure::unsupported(what));
+    }
+    binder.convert(bound, to, true)
+}
+
+/// The direction follows from the kind of value, so other expressions are refused.
+fn ranking(binder: &mut Binder<'_>, e: &ast::Expr) -> Result<SortKey> {
+    let expr = binder.typed(e)?;
+    let mut extras = binder.statement.extras.values().flatten();
+    let descending = matches!(&expr, Expr::Column { id, .. }
             if extras.any(|extra| extra.column == *id && extra.is_score()));
-        if !descending && !is_distance(&expr) {
-            return Err(Failure::unsupported("this expression as a ranking of rrf").with_hint(
+    if !descending && !is_distance(&expr) {
+        return Err(Failure::unsupported("this expression as a ranking of rrf").with_hint(
                 "Use a distance, such as embedding <=> $1, or a text score, such as bm25_score(t, $2).",
             ));
-        }
-        Ok(SortKey {
-            descending,
-            ..ascending(expr)
-        })
     }
+    Ok(SortKey {
+        descending,
+        ..ascending(expr)
+    })
+}
 
-    /// Removes the `rrf` call from `windows` and turns its rankings into subqueries over `rows`, the rows that pass the
-    /// `WHERE` clause. Adds the table's key to `keys` to break ties.
-    pub(super) fn fusion(
-        &mut self,
-        rows: &mut Rel,
-        windows: &mut Windows,
-        keys: &mut Vec<SortKey>,
-        shape: &Shape<'_>,
-    ) -> Result<Option<Fusion>> {
-        let calls = windows.extract_if(.., |(_, call)| call.kind == WindowKind::Fusion);
-        let mut calls: Windows = calls.collect();
-        let Some((id, mut fused)) = calls.pop() else {
-            return Ok(None);
-        };
-        let is_order = keys.first().is_some_and(|first| {
-            first.descending && first.expr == Expr::column(id, DataType::Float8)
-        });
-        if !is_order || !calls.is_empty() {
-            let what = "rrf anywhere but as the first, descending key of ORDER BY";
-            return Err(Failure::unsupported(what).with_hint("Write ORDER BY rrf(…) DESC."));
-        }
-        let scan = sole_table(rows).filter(|_| shape.is_plain).cloned();
-        let Some(scan) = scan else {
-            let what = "rrf in anything but a plain query of one table";
-            return Err(Failure::unsupported(what).with_hint(
-                "Put the query with rrf into a subquery. Join, group or deduplicate its result.",
-            ));
-        };
-        if shape.limits.is_computed() {
-            return Err(Failure::unsupported("rrf with a computed LIMIT or OFFSET"));
-        }
-        if !shape.limits.with_ties {
-            keys.extend(Self::key_order(&scan, keys));
-        }
-        let depths = fused.arguments.pop().into_iter();
-        let depths = depths.chain([page_end(shape.limits, DEPTH_DEFAULT)]);
-        let depth = Expr::Coalesce(depths.collect(), DataType::Int8);
-        let mut rankings = Vec::new();
-        for order in fused.order {
-            let keys = self.best_keys(rows, &scan, &order, depth.clone())?;
-            rankings.push((order, keys));
-        }
-        Ok(Some(Fusion {
-            id,
-            key: Expr::column(scan.identity[3], DataType::Bytea),
-            options: fused.arguments,
-            rankings,
-        }))
+/// Removes the `rrf` call from `windows` and turns its rankings into subqueries over `rows`, the rows that pass the
+/// `WHERE` clause. Adds the table's key to `keys` to break ties.
+pub(super) fn bind(
+    binder: &mut Binder<'_>,
+    rows: &mut Rel,
+    windows: &mut Windows,
+    keys: &mut Vec<SortKey>,
+    shape: &Shape<'_>,
+) -> Result<Option<Fusion>> {
+    let calls = windows.extract_if(.., |(_, call)| call.kind == WindowKind::Fusion);
+    let mut calls: Windows = calls.collect();
+    let Some((id, mut fused)) = calls.pop() else {
+        return Ok(None);
+    };
+    let is_order = keys
+        .first()
+        .is_some_and(|first| first.descending && first.expr == Expr::column(id, DataType::Float8));
+    if !is_order || !calls.is_empty() {
+        let what = "rrf anywhere but as the first, descending key of ORDER BY";
+        return Err(Failure::unsupported(what).with_hint("Write ORDER BY rrf(…) DESC."));
     }
+    let scan = sole_table(rows).filter(|_| shape.is_plain).cloned();
+    let Some(scan) = scan else {
+        let what = "rrf in anything but a plain query of one table";
+        return Err(Failure::unsupported(what).with_hint(
+            "Put the query with rrf into a subquery. Join, group or deduplicate its result.",
+        ));
+    };
+    if shape.limits.is_computed() {
+        return Err(Failure::unsupported("rrf with a computed LIMIT or OFFSET"));
+    }
+    if !shape.limits.with_ties {
+        keys.extend(Binder::key_order(&scan, keys));
+    }
+    let depths = fused.arguments.pop().into_iter();
+    let depths = depths.chain([page_end(shape.limits, DEPTH_DEFAULT)]);
+    let depth = Expr::Coalesce(depths.collect(), DataType::Int8);
+    let mut rankings = Vec::new();
+    for order in fused.order {
+        let keys = best_keys(binder, rows, &scan, &order, depth.clone())?;
+        rankings.push((order, keys));
+    }
+    Ok(Some(Fusion {
+        id,
+        key: Expr::column(scan.identity[3], DataType::Bytea),
+        options: fused.arguments,
+        rankings,
+    }))
+}
 
-    /// The keys of the best rows of one ranking, as an array.
-    fn best_keys(
-        &mut self,
-        rows: &mut Rel,
-        scan: &Scan,
-        order: &SortKey,
-        depth: Expr,
-    ) -> Result<Expr> {
-        let mut rows = self.copy_of_rows(rows)?;
-        own_scans(&mut rows, &mut |scan| scan.hints.is_scored_only = true);
-        let key = Expr::column(scan.identity[3], DataType::Bytea);
-        let items = [order.expr.clone(), key.clone()].map(|e| (String::new(), e));
-        let mut keys = vec![order.clone()];
-        keys.extend(Self::key_order(scan, &keys));
-        let sorted = self.finish_select(rows, items.into(), keys, false, None)?;
-        let value = Expr::column(sorted.columns[0].0, DataType::Float8);
-        let best = Rel::Limit {
-            input: Box::new(sorted.rel),
-            limit: Some(depth),
-            offset: None,
-        };
-        let best = filtered(best, is_ranked(value.clone(), order.descending));
-        let by_value = SortKey {
-            expr: value,
-            ..order.clone()
-        };
-        let list = AggregateCall {
-            order: vec![by_value, ascending(key.clone())],
-            ..aggregate_of(AggregateKind::ArrayAgg, vec![key], KEYS)
-        };
-        self.total(best, list, "rrf")
-    }
+/// The keys of the best rows of one ranking, as an array.
+fn best_keys(
+    binder: &mut Binder<'_>,
+    rows: &mut Rel,
+    scan: &Scan,
+    order: &SortKey,
+    depth: Expr,
+) -> Result<Expr> {
+    let mut rows = search::copy_of_rows(&mut binder.statement, rows)?;
+    own_scans(&mut rows, &mut |scan| scan.hints.is_scored_only = true);
+    let key = Expr::column(scan.identity[3], DataType::Bytea);
+    let items = [order.expr.clone(), key.clone()].map(|e| (String::new(), e));
+    let mut keys = vec![order.clone()];
+    keys.extend(Binder::key_order(scan, &keys));
+    let sorted = binder.finish_select(rows, items.into(), keys, false, None)?;
+    let value = Expr::column(sorted.columns[0].0, DataType::Float8);
+    let best = Rel::Limit {
+        input: Box::new(sorted.rel),
+        limit: Some(depth),
+        offset: None,
+    };
+    let best = filtered(best, is_ranked(value.clone(), order.descending));
+    let by_value = SortKey {
+        expr: value,
+        ..order.clone()
+    };
+    let list = AggregateCall {
+        order: vec![by_value, ascending(key.clone())],
+        ..aggregate_of(AggregateKind::ArrayAgg, vec![key], KEYS)
+    };
+    search::total(binder, best, list, "rrf")
 }

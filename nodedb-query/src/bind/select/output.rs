@@ -3,6 +3,7 @@
 use nodedb_expr::function::compare::require_equality;
 
 use super::*;
+use crate::bind::{collation, document};
 
 /// Fails with 42P10 unless the order begins with the expressions of `DISTINCT ON`.
 pub(super) fn check_distinct_on(on: &[Expr], keys: &[SortKey]) -> Result<()> {
@@ -50,9 +51,9 @@ impl Binder<'_> {
         for (name, e) in items {
             let data_type = e.data_type();
             let shown_as = self.statement.columns.shown_as(&e);
-            let is_field = self.is_field(&e);
+            let is_field = document::is_field(&self.statement, &e);
             let id = self.place(&mut expressions, e, false);
-            self.note_field(id, is_field);
+            document::note_field(&mut self.statement, id, is_field);
             self.statement
                 .columns
                 .catalog_types
@@ -94,7 +95,10 @@ impl Binder<'_> {
             // Any order brings equal values together.
             let mut order = keys.clone();
             if let Some(on) = &on {
-                self.collate_keys(order.iter_mut().filter(|key| !on.contains(&key.expr)))?;
+                collation::collate_keys(
+                    &self.statement,
+                    order.iter_mut().filter(|key| !on.contains(&key.expr)),
+                )?;
             }
             rel = Rel::Distinct {
                 input: Box::new(rel),
@@ -102,7 +106,7 @@ impl Binder<'_> {
                 order,
             };
         }
-        self.collate_keys(&mut keys)?;
+        collation::collate_keys(&self.statement, &mut keys)?;
         if !keys.is_empty() {
             rel = Rel::Sort {
                 input: Box::new(rel),
@@ -137,7 +141,7 @@ impl Binder<'_> {
             return *id;
         }
         let id = self.column_id();
-        self.inherit_collation(id, [&e]);
+        collation::inherit(&mut self.statement, id, [&e]);
         expressions.push((id, e));
         id
     }

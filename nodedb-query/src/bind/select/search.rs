@@ -12,7 +12,9 @@ use nodedb_expr::rel::{Scan, WindowCall, WindowKind};
 use nodedb_planner::relational::visible;
 
 use super::*;
+use super::{facet, fusion};
 use crate::bind::record::call;
+use crate::bind::state::Statement;
 
 /// An operator counts as so many expressions. Nested calls copy copies, and must soon reach the statement's limit.
 const OPERATOR_SIZE: usize = 50;
@@ -113,142 +115,145 @@ fn size(rel: &Rel) -> usize {
     nodes
 }
 
-impl Binder<'_> {
-    /// A call of `rrf` or `facet`; `None` for another function.
-    pub(in crate::bind) fn search_call(
-        &mut self,
-        name: &str,
-        call: &ast::Function,
-    ) -> Result<Option<Expr>> {
-        if !matches!(name, "rrf" | "facet") {
-            return Ok(None);
-        }
-        let span = call.name.span();
-        let Some(mut windows) = self.levels.current.windows.take() else {
-            let message = format!("{name} is only allowed in a select list and in ORDER BY");
-            return Err(self.at(Failure::new(SqlState::WindowingError, message), span));
-        };
-        let bound = self.without_sets(|binder| match name {
-            _ if call.filter.is_some() || !call.within_group.is_empty() => Err(
-                Failure::unsupported(format!("FILTER or WITHIN GROUP with {name}")),
-            ),
-            "rrf" => binder.fusion_call(call),
-            _ => binder.facet_call(call),
-        });
-        let column = bound.map(|bound| {
-            let is_same = |(_, known): &&(ColumnId, WindowCall)| {
-                known.kind == bound.kind && known.expressions().eq(bound.expressions())
-            };
-            let known = windows.iter().find(is_same).map(|(id, _)| *id);
-            let (id, returns) = (known.unwrap_or_else(|| self.column_id()), bound.returns);
-            windows.extend(known.is_none().then_some((id, bound)));
-            Expr::column(id, returns)
-        });
-        self.levels.current.windows = Some(windows);
-        column.map(Some).map_err(|failure| self.at(failure, span))
+/// A call of `rrf` or `facet`; `None` for another function.
+pub(in crate::bind) fn bind_call(
+    binder: &mut Binder<'_>,
+    name: &str,
+    call: &ast::Function,
+) -> Result<Option<Expr>> {
+    if !matches!(name, "rrf" | "facet") {
+        return Ok(None);
     }
+    let span = call.name.span();
+    let Some(mut windows) = binder.levels.current.windows.take() else {
+        let message = format!("{name} is only allowed in a select list and in ORDER BY");
+        return Err(binder.at(Failure::new(SqlState::WindowingError, message), span));
+    };
+    let bound = binder.without_sets(|binder| match name {
+        _ if call.filter.is_some() || !call.within_group.is_empty() => Err(Failure::unsupported(
+            format!("FILTER or WITHIN GROUP with {name}"),
+        )),
+        "rrf" => fusion::bind_call(binder, call),
+        _ => facet::call(binder, call),
+    });
+    let column = bound.map(|bound| {
+        let is_same = |(_, known): &&(ColumnId, WindowCall)| {
+            known.kind == bound.kind && known.expressions().eq(bound.expressions())
+        };
+        let known = windows.iter().find(is_same).map(|(id, _)| *id);
+        let (id, returns) = (known.unwrap_or_else(|| binder.column_id()), bound.returns);
+        windows.extend(known.is_none().then_some((id, bound)));
+        Expr::column(id, returns)
+    });
+    binder.levels.current.windows = Some(windows);
+    column.map(Some).map_err(|failure| binder.at(failure, span))
+}
 
-    /// Removes the `rrf` and `facet` calls from `windows`, and adds their result columns to the relation.
-    pub(super) fn search(
-        &mut self,
-        mut rel: Rel,
-        windows: &mut Windows,
-        keys: &mut Vec<SortKey>,
-        shape: &Shape<'_>,
-    ) -> Result<Rel> {
-        let has = |kind| windows.iter().any(|(_, call)| call.kind == kind);
-        if !has(WindowKind::Fusion) && !has(WindowKind::Facet) {
-            return Ok(rel);
+/// Removes the `rrf` and `facet` calls from `windows`, and adds their result columns to the relation.
+pub(super) fn bind(
+    binder: &mut Binder<'_>,
+    mut rel: Rel,
+    windows: &mut Windows,
+    keys: &mut Vec<SortKey>,
+    shape: &Shape<'_>,
+) -> Result<Rel> {
+    let has = |kind| windows.iter().any(|(_, call)| call.kind == kind);
+    if !has(WindowKind::Fusion) && !has(WindowKind::Facet) {
+        return Ok(rel);
+    }
+    if binder.statement.effects.locks_rows {
+        return Err(Failure::unsupported("locking rows with rrf or facet")
+            .with_hint("Search first, and lock the rows by key in a second statement."));
+    }
+    let facets = facet::facets(binder, &mut rel, windows)?;
+    if let Some(fusion) = fusion::bind(binder, &mut rel, windows, keys, shape)? {
+        if !windows.is_empty() {
+            return Err(Failure::unsupported("a window function beside rrf")
+                .with_hint("Put the query with rrf into a subquery."));
         }
-        if self.statement.effects.locks_rows {
-            return Err(Failure::unsupported("locking rows with rrf or facet")
-                .with_hint("Search first, and lock the rows by key in a second statement."));
-        }
-        let facets = self.facets(&mut rel, windows)?;
-        if let Some(fusion) = self.fusion(&mut rel, windows, keys, shape)? {
-            if !windows.is_empty() {
-                return Err(Failure::unsupported("a window function beside rrf")
-                    .with_hint("Put the query with rrf into a subquery."));
+        // The rankings have applied the WHERE clause.
+        let table = match rel {
+            Rel::Filter { input, .. } if shape.has_where => *input,
+            table => table,
+        };
+        let best = filtered(table, fusion.is_among(page_end(shape.limits, 1)));
+        rel = extended(&binder.statement, best, vec![fusion.score()]);
+    }
+    for columns in facets {
+        rel = extended(&binder.statement, rel, columns);
+    }
+    Ok(rel)
+}
+
+/// Copies a query's relation, giving each scan in the copy a new id.
+pub(super) fn copy_of_rows(statement: &mut Statement, rel: &mut Rel) -> Result<Rel> {
+    own_scans(rel, &mut |scan| scan.hints.is_copied = true);
+    let (mut copy, mut numbered) = (rel.clone(), Ok(()));
+    own_scans(&mut copy, &mut |scan| match statement.relation_id() {
+        Ok(id) => {
+            if let Some(extras) = statement.extras.get(&scan.id).cloned() {
+                statement.extras.insert(id, extras);
             }
-            // The rankings have applied the WHERE clause.
-            let table = match rel {
-                Rel::Filter { input, .. } if shape.has_where => *input,
-                table => table,
-            };
-            let best = filtered(table, fusion.is_among(page_end(shape.limits, 1)));
-            rel = self.extended(best, vec![fusion.score()]);
+            scan.id = id;
         }
-        for columns in facets {
-            rel = self.extended(rel, columns);
-        }
-        Ok(rel)
-    }
+        Err(failure) => numbered = Err(failure),
+    });
+    numbered.map(|()| copy)
+}
 
-    /// Copies a query's relation, giving each scan in the copy a new id.
-    pub(super) fn copy_of_rows(&mut self, rel: &mut Rel) -> Result<Rel> {
-        own_scans(rel, &mut |scan| scan.hints.is_copied = true);
-        let (mut copy, mut numbered) = (rel.clone(), Ok(()));
-        own_scans(&mut copy, &mut |scan| match self.statement.relation_id() {
-            Ok(id) => {
-                if let Some(extras) = self.statement.extras.get(&scan.id).cloned() {
-                    self.statement.extras.insert(id, extras);
-                }
-                scan.id = id;
-            }
-            Err(failure) => numbered = Err(failure),
-        });
-        numbered.map(|()| copy)
+/// Returns the relation with the computed columns `more` appended.
+pub(super) fn extended(statement: &Statement, mut rel: Rel, more: Vec<(ColumnId, Expr)>) -> Rel {
+    statement.attach_extras(&mut rel);
+    let kept = visible(&rel).into_iter();
+    let kept = kept.map(|(id, data_type)| (id, Expr::column(id, data_type)));
+    Rel::Project {
+        expressions: kept.chain(more).collect(),
+        input: Box::new(rel),
     }
+}
 
-    /// Returns the relation with the computed columns `more` appended.
-    pub(super) fn extended(&self, mut rel: Rel, more: Vec<(ColumnId, Expr)>) -> Rel {
-        self.statement.attach_extras(&mut rel);
-        let kept = visible(&rel).into_iter();
-        let kept = kept.map(|(id, data_type)| (id, Expr::column(id, data_type)));
-        Rel::Project {
-            expressions: kept.chain(more).collect(),
-            input: Box::new(rel),
-        }
+/// Builds a scalar subquery that computes `value` from the single row of `rel` before the main query runs. Fails with
+/// 0A000 if that is not possible, or if the relation is volatile. `what` names the feature in the error.
+pub(super) fn scalar(binder: &mut Binder<'_>, rel: Rel, value: Expr, what: &str) -> Result<Expr> {
+    let column = (binder.column_id(), value.data_type());
+    let mut rel = Rel::Project {
+        input: Box::new(rel),
+        expressions: vec![(column.0, value)],
+    };
+    binder.count_expressions(size(&rel))?;
+    if rel.is_volatile() {
+        return Err(Failure::unsupported(format!(
+            "{what} with a volatile function"
+        )));
     }
+    // A copy has the column ids of the original, so it must never be joined to it.
+    binder.statement.attach_extras(&mut rel);
+    if !rel.outer_columns().is_empty() || is_in_recursion(&mut rel, &mut Vec::new()) {
+        return Err(Failure::unsupported(format!(
+            "{what} in a correlated or recursive query"
+        )));
+    }
+    Ok(Expr::Subquery(Box::new(Subquery {
+        kind: SubqueryKind::Scalar,
+        rel,
+        columns: vec![column],
+        operand: None,
+    })))
+}
 
-    /// Builds a scalar subquery that computes `value` from the single row of `rel` before the main query runs. Fails with
-    /// 0A000 if that is not possible, or if the relation is volatile. `what` names the feature in the error.
-    pub(super) fn scalar(&mut self, rel: Rel, value: Expr, what: &str) -> Result<Expr> {
-        let column = (self.column_id(), value.data_type());
-        let mut rel = Rel::Project {
-            input: Box::new(rel),
-            expressions: vec![(column.0, value)],
-        };
-        self.count_expressions(size(&rel))?;
-        if rel.is_volatile() {
-            return Err(Failure::unsupported(format!(
-                "{what} with a volatile function"
-            )));
-        }
-        // A copy has the column ids of the original, so it must never be joined to it.
-        self.statement.attach_extras(&mut rel);
-        if !rel.outer_columns().is_empty() || is_in_recursion(&mut rel, &mut Vec::new()) {
-            return Err(Failure::unsupported(format!(
-                "{what} in a correlated or recursive query"
-            )));
-        }
-        Ok(Expr::Subquery(Box::new(Subquery {
-            kind: SubqueryKind::Scalar,
-            rel,
-            columns: vec![column],
-            operand: None,
-        })))
-    }
-
-    /// Builds a scalar subquery that computes an aggregate over all rows of `rel` before the main query runs.
-    pub(super) fn total(&mut self, rel: Rel, call: AggregateCall, what: &str) -> Result<Expr> {
-        let (id, returns) = (self.column_id(), call.returns);
-        let rel = Rel::Aggregate {
-            input: Box::new(rel),
-            keys: Vec::new(),
-            sets: None,
-            aggregates: vec![(id, call)],
-        };
-        self.scalar(rel, Expr::column(id, returns), what)
-    }
+/// Builds a scalar subquery that computes an aggregate over all rows of `rel` before the main query runs.
+pub(super) fn total(
+    binder: &mut Binder<'_>,
+    rel: Rel,
+    call: AggregateCall,
+    what: &str,
+) -> Result<Expr> {
+    let (id, returns) = (binder.column_id(), call.returns);
+    let rel = Rel::Aggregate {
+        input: Box::new(rel),
+        keys: Vec::new(),
+        sets: None,
+        aggregates: vec![(id, call)],
+    };
+    scalar(binder, rel, Expr::column(id, returns), what)
 }

@@ -5,6 +5,7 @@ use nodedb_expr::type_name::array_type;
 
 use super::super::row::row_of;
 use super::*;
+use crate::bind::{collation, document};
 
 impl Binder<'_> {
     pub(in crate::bind) fn scalar_subquery(&mut self, query: &ast::Query) -> Result<Expr> {
@@ -42,7 +43,7 @@ impl Binder<'_> {
             returns,
         };
         let result = self.column_id();
-        self.inherit_collation(result, &call.arguments);
+        collation::inherit(&mut self.statement, result, &call.arguments);
         let column = ResultColumn {
             name: "array".to_owned(),
             data_type: returns,
@@ -109,11 +110,14 @@ impl Binder<'_> {
             }
         };
         let inner = Expr::column(*id, column.data_type);
-        let (operand, inner) = match (self.is_field(&operand), self.is_field(&inner)) {
-            (true, false) => (self.field_as(operand, inner.data_type())?, inner),
+        let (operand, inner) = match (
+            document::is_field(&self.statement, &operand),
+            document::is_field(&self.statement, &inner),
+        ) {
+            (true, false) => (document::field_as(self, operand, inner.data_type())?, inner),
             (false, true) => {
                 let operand = self.resolve_unknown(operand)?;
-                let inner = self.field_as(inner, operand.data_type())?;
+                let inner = document::field_as(self, inner, operand.data_type())?;
                 (operand, inner)
             }
             _ => self
@@ -124,7 +128,7 @@ impl Binder<'_> {
             op,
             nodedb_expr::function::compare::CompareOp::Eq
                 | nodedb_expr::function::compare::CompareOp::NotEq
-        ) && self.apply_collation(&mut [operand.clone(), inner.clone()])?
+        ) && collation::apply(&self.statement, &mut [operand.clone(), inner.clone()])?
         {
             return Err(Failure::unsupported(
                 "ANY or ALL over a subquery with the order of a collation",

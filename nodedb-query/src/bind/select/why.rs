@@ -13,12 +13,13 @@ use nodedb_expr::rel::Scan;
 use nodedb_sql::print;
 
 use self::condition::Condition;
-use super::fusion::{Fusion, is_ranked};
+use super::fusion::{self, Fusion, is_ranked};
 use super::search::{
-    Shape, aggregate_of, bigint, compared, filtered, is_null, null, page_end, sole_table,
+    self, Shape, aggregate_of, bigint, compared, filtered, is_null, null, page_end, sole_table,
 };
 use super::*;
 use crate::bind::record::call;
+use crate::bind::state::Statement;
 
 const WHAT: &str = "EXPLAIN WHY";
 const TEXT: DataType = DataType::Text(None);
@@ -125,328 +126,353 @@ fn not_plain() -> Failure {
     )
 }
 
-impl Binder<'_> {
-    pub(in crate::bind) fn explain_why(
-        &mut self,
-        key: &ast::Expr,
-        query: &ast::Query,
-    ) -> Result<Query> {
-        refuse_clauses(query)?;
-        let (ast::SetExpr::Select(select), []) = (&*query.body, &query.locks[..]) else {
-            return Err(not_plain());
+pub(in crate::bind) fn explain(
+    binder: &mut Binder<'_>,
+    key: &ast::Expr,
+    query: &ast::Query,
+) -> Result<Query> {
+    refuse_clauses(query)?;
+    let (ast::SetExpr::Select(select), []) = (&*query.body, &query.locks[..]) else {
+        return Err(not_plain());
+    };
+    refuse_select_clauses(select)?;
+    if let Some(with) = &query.with {
+        binder.with(with)?;
+    }
+    let (order, limits) = (order_items(query.order_by.as_ref())?, binder.limits(query)?);
+    binder.levels.scopes.push(Scope::default());
+    let (subject, keys) = subject(binder, key, select, order, &limits)?;
+    let conditions = match &select.selection {
+        Some(condition) => condition::split(binder, &subject, condition)?,
+        None => Vec::new(),
+    };
+    let mut steps: Vec<Step> = conditions.iter().map(Condition::step).collect();
+    steps.extend(ranking_steps(
+        binder,
+        &subject,
+        written_rankings(select, order),
+    )?);
+    let (rank, returned) = place_in_order(binder, &subject, &keys, &limits)?;
+    if !order.is_empty() {
+        let values = keys[..order.len()]
+            .iter()
+            .map(|key| (None, key.expr.clone()));
+        let values = values_of_row(binder, &subject, values.collect())?;
+        let order: Vec<String> = order.iter().map(written).collect();
+        let order = text(order.join(", "));
+        steps.push([text("order"), order, values, returned.clone(), rank.clone()]);
+    }
+    let exists = is_true(for_row(binder, &subject, Expr::bool(true))?);
+    let result = result_step(&subject, (&exists, &conditions), (rank, returned), &limits)?;
+    steps.push(result);
+    if !binder.statement.effects.parts.is_empty() {
+        return Err(not_plain());
+    }
+    Ok(table_of_steps(&mut binder.statement, steps, exists))
+}
+
+/// Binds the clauses of the query. Returns its order too, with ties broken by the key.
+fn subject(
+    binder: &mut Binder<'_>,
+    key: &ast::Expr,
+    select: &ast::Select,
+    order: &[ast::OrderByExpr],
+    limits: &Limits,
+) -> Result<(Subject, Vec<SortKey>)> {
+    // No column is in scope yet.
+    let key = match key {
+        ast::Expr::Tuple(parts) => parts.iter().map(|part| binder.expr(part)).collect(),
+        single => binder.expr(single).map(|value| vec![value]),
+    }?;
+    binder.define_windows(&select.named_window)?;
+    let table = binder.from(&select.from)?.ok_or_else(not_plain)?;
+    let scan = sole_table(&table).ok_or_else(not_plain)?.clone();
+    let mut rows = table.clone();
+    if let Some(condition) = &select.selection {
+        rows = filtered(rows, binder.clause_condition(condition, "WHERE", "WHERE")?);
+    }
+    // The select list is bound for its privileges, its parameters, and the names that ORDER BY uses.
+    (
+        binder.levels.current.grouping,
+        binder.levels.current.windows,
+    ) = (Some(Grouping::default()), Some(Vec::new()));
+    binder.levels.current.sets = Some(Vec::new());
+    let mut items = binder.select_list(&select.projection)?;
+    let sets = binder.levels.current.sets.take().unwrap_or_default();
+    let grouped = binder.group_by(&select.group_by, &mut items, &sets)?;
+    let mut keys = binder.order_keys(order, &items)?;
+    let mut windows = binder.levels.current.windows.take().unwrap_or_default();
+    let aggregates = binder.levels.current.grouping.take().unwrap_or_default();
+    let is_plain = grouped.is_none()
+        && aggregates.calls.is_empty()
+        && aggregates.asked.is_empty()
+        && sets.is_empty()
+        && binder.levels.current.gaps.is_none()
+        && matches!(select.distinct, None | Some(ast::Distinct::All))
+        && select.having.is_none()
+        && select.qualify.is_none();
+    let shape = Shape {
+        has_where: select.selection.is_some(),
+        is_plain,
+        limits,
+    };
+    let fusion = fusion::bind(binder, &mut rows, &mut windows, &mut keys, &shape)?;
+    let mut sorted_by = keys.iter().flat_map(|key| key.expr.columns());
+    if !is_plain || sorted_by.any(|(id, _)| windows.iter().any(|(known, _)| *known == id)) {
+        return Err(not_plain());
+    }
+    if !keys.is_empty() && !limits.with_ties {
+        keys.extend(Binder::key_order(&scan, &keys));
+    }
+    let subject = Subject {
+        is_row: has_key(binder, &scan, key)?,
+        scan,
+        table,
+        rows,
+        fusion,
+    };
+    Ok((subject, keys))
+}
+
+fn has_key(binder: &mut Binder<'_>, scan: &Scan, values: Vec<Expr>) -> Result<Expr> {
+    let table = &scan.collection;
+    if !table.has_primary_key() {
+        let message = format!("table \"{}\" has no primary key", table.name);
+        return Err(Failure::new(
+            SqlState::ObjectNotInPrerequisiteState,
+            message,
+        ));
+    }
+    if values.len() != table.key.len() {
+        let message = "EXPLAIN WHY needs one value for each column of the primary key";
+        let detail = format!("The key is ({}).", table.names_of(&table.key));
+        return Err(Failure::new(SqlState::SyntaxError, message).with_detail(detail));
+    }
+    let mut terms = Vec::new();
+    for (at, value) in table.key.iter().zip(values) {
+        binder.statement.permissions.names(scan.columns[*at]);
+        let column = Expr::column(scan.columns[*at], table.columns[*at].data_type);
+        terms.push(binder.compare(CompareOp::Eq, column, value)?);
+    }
+    Ok(Expr::all(terms))
+}
+
+/// The relation with the column of the fused score, if one of the expressions needs it.
+fn scored<'e>(
+    statement: &Statement,
+    subject: &Subject,
+    rel: Rel,
+    used: impl IntoIterator<Item = &'e Expr>,
+) -> Rel {
+    let Some(fusion) = &subject.fusion else {
+        return rel;
+    };
+    let mut columns = used.into_iter().flat_map(Expr::columns);
+    match columns.any(|(id, _)| id == fusion.id) {
+        true => search::extended(statement, rel, vec![fusion.score()]),
+        false => rel,
+    }
+}
+
+/// The value of an expression for the row; NULL if there is no such row.
+fn for_row(binder: &mut Binder<'_>, subject: &Subject, e: Expr) -> Result<Expr> {
+    let row = filtered(subject.table.clone(), subject.is_row.clone());
+    let row = scored(&binder.statement, subject, row, [&e]);
+    search::scalar(binder, row, e, WHAT)
+}
+
+/// `label = value, …` for the row, or the error of computing them.
+fn values_of_row(
+    binder: &mut Binder<'_>,
+    subject: &Subject,
+    values: Vec<(Option<String>, Expr)>,
+) -> Result<Expr> {
+    if values.is_empty() {
+        return Ok(null(TEXT));
+    }
+    let (mut parts, span) = (vec![text(", ")], Span::empty());
+    for (label, value) in values {
+        let shown = match value.data_type() {
+            DataType::Geometry(_) | DataType::Geography(_) => {
+                binder.call("st_astext", vec![value], span)?
+            }
+            _ => binder.convert(value, TEXT, true)?,
         };
-        refuse_select_clauses(select)?;
-        if let Some(with) = &query.with {
-            self.with(with)?;
-        }
-        let (order, limits) = (order_items(query.order_by.as_ref())?, self.limits(query)?);
-        self.levels.scopes.push(Scope::default());
-        let (subject, keys) = self.subject(key, select, order, &limits)?;
-        let conditions = match &select.selection {
-            Some(condition) => self.conditions(&subject, condition)?,
-            None => Vec::new(),
-        };
-        let mut steps: Vec<Step> = conditions.iter().map(Condition::step).collect();
-        steps.extend(self.ranking_steps(&subject, written_rankings(select, order))?);
-        let (rank, returned) = self.place_in_order(&subject, &keys, &limits)?;
-        if !order.is_empty() {
-            let values = keys[..order.len()]
-                .iter()
-                .map(|key| (None, key.expr.clone()));
-            let values = self.values_of_row(&subject, values.collect())?;
-            let order: Vec<String> = order.iter().map(written).collect();
-            let order = text(order.join(", "));
-            steps.push([text("order"), order, values, returned.clone(), rank.clone()]);
-        }
-        let exists = is_true(self.for_row(&subject, Expr::bool(true))?);
-        let result =
-            self.result_step(&subject, (&exists, &conditions), (rank, returned), &limits)?;
-        steps.push(result);
-        if !self.statement.effects.parts.is_empty() {
-            return Err(not_plain());
-        }
-        Ok(self.table_of_steps(steps, exists))
-    }
-
-    /// Binds the clauses of the query. Returns its order too, with ties broken by the key.
-    fn subject(
-        &mut self,
-        key: &ast::Expr,
-        select: &ast::Select,
-        order: &[ast::OrderByExpr],
-        limits: &Limits,
-    ) -> Result<(Subject, Vec<SortKey>)> {
-        // No column is in scope yet.
-        let key = match key {
-            ast::Expr::Tuple(parts) => parts.iter().map(|part| self.expr(part)).collect(),
-            single => self.expr(single).map(|value| vec![value]),
-        }?;
-        self.define_windows(&select.named_window)?;
-        let table = self.from(&select.from)?.ok_or_else(not_plain)?;
-        let scan = sole_table(&table).ok_or_else(not_plain)?.clone();
-        let mut rows = table.clone();
-        if let Some(condition) = &select.selection {
-            rows = filtered(rows, self.clause_condition(condition, "WHERE", "WHERE")?);
-        }
-        // The select list is bound for its privileges, its parameters, and the names that ORDER BY uses.
-        (self.levels.current.grouping, self.levels.current.windows) =
-            (Some(Grouping::default()), Some(Vec::new()));
-        self.levels.current.sets = Some(Vec::new());
-        let mut items = self.select_list(&select.projection)?;
-        let sets = self.levels.current.sets.take().unwrap_or_default();
-        let grouped = self.group_by(&select.group_by, &mut items, &sets)?;
-        let mut keys = self.order_keys(order, &items)?;
-        let mut windows = self.levels.current.windows.take().unwrap_or_default();
-        let aggregates = self.levels.current.grouping.take().unwrap_or_default();
-        let is_plain = grouped.is_none()
-            && aggregates.calls.is_empty()
-            && aggregates.asked.is_empty()
-            && sets.is_empty()
-            && self.levels.current.gaps.is_none()
-            && matches!(select.distinct, None | Some(ast::Distinct::All))
-            && select.having.is_none()
-            && select.qualify.is_none();
-        let shape = Shape {
-            has_where: select.selection.is_some(),
-            is_plain,
-            limits,
-        };
-        let fusion = self.fusion(&mut rows, &mut windows, &mut keys, &shape)?;
-        let mut sorted_by = keys.iter().flat_map(|key| key.expr.columns());
-        if !is_plain || sorted_by.any(|(id, _)| windows.iter().any(|(known, _)| *known == id)) {
-            return Err(not_plain());
-        }
-        if !keys.is_empty() && !limits.with_ties {
-            keys.extend(Self::key_order(&scan, &keys));
-        }
-        let subject = Subject {
-            is_row: self.has_key(&scan, key)?,
-            scan,
-            table,
-            rows,
-            fusion,
-        };
-        Ok((subject, keys))
-    }
-
-    fn has_key(&mut self, scan: &Scan, values: Vec<Expr>) -> Result<Expr> {
-        let table = &scan.collection;
-        if !table.has_primary_key() {
-            let message = format!("table \"{}\" has no primary key", table.name);
-            return Err(Failure::new(
-                SqlState::ObjectNotInPrerequisiteState,
-                message,
-            ));
-        }
-        if values.len() != table.key.len() {
-            let message = "EXPLAIN WHY needs one value for each column of the primary key";
-            let detail = format!("The key is ({}).", table.names_of(&table.key));
-            return Err(Failure::new(SqlState::SyntaxError, message).with_detail(detail));
-        }
-        let mut terms = Vec::new();
-        for (at, value) in table.key.iter().zip(values) {
-            self.statement.permissions.names(scan.columns[*at]);
-            let column = Expr::column(scan.columns[*at], table.columns[*at].data_type);
-            terms.push(self.compare(CompareOp::Eq, column, value)?);
-        }
-        Ok(Expr::all(terms))
-    }
-
-    /// The relation with the column of the fused score, if one of the expressions needs it.
-    fn scored<'e>(
-        &self,
-        subject: &Subject,
-        rel: Rel,
-        used: impl IntoIterator<Item = &'e Expr>,
-    ) -> Rel {
-        let Some(fusion) = &subject.fusion else {
-            return rel;
-        };
-        let mut columns = used.into_iter().flat_map(Expr::columns);
-        match columns.any(|(id, _)| id == fusion.id) {
-            true => self.extended(rel, vec![fusion.score()]),
-            false => rel,
-        }
-    }
-
-    /// The value of an expression for the row; NULL if there is no such row.
-    fn for_row(&mut self, subject: &Subject, e: Expr) -> Result<Expr> {
-        let row = filtered(subject.table.clone(), subject.is_row.clone());
-        let row = self.scored(subject, row, [&e]);
-        self.scalar(row, e, WHAT)
-    }
-
-    /// `label = value, …` for the row, or the error of computing them.
-    fn values_of_row(
-        &mut self,
-        subject: &Subject,
-        values: Vec<(Option<String>, Expr)>,
-    ) -> Result<Expr> {
-        if values.is_empty() {
-            return Ok(null(TEXT));
-        }
-        let (mut parts, span) = (vec![text(", ")], Span::empty());
-        for (label, value) in values {
-            let shown = match value.data_type() {
-                DataType::Geometry(_) | DataType::Geography(_) => {
-                    self.call("st_astext", vec![value], span)?
-                }
-                _ => self.convert(value, TEXT, true)?,
-            };
-            let most = Expr::Constant(Value::Int4(SHOWN_CHARS_MAX as i32), DataType::Int4);
-            let shown = self.call("left", vec![shown, most], span)?;
-            let shown = Expr::Coalesce(vec![shown, text("NULL")], TEXT);
-            parts.push(match label {
-                Some(label) => {
-                    self.call("concat_ws", vec![text(" = "), text(label), shown], span)?
-                }
-                None => shown,
-            });
-        }
-        let all = self.call("concat_ws", parts, span)?;
-        let all = self.for_row(subject, all)?;
-        Ok(Expr::Coalesce(vec![error_of(&all), all], TEXT))
-    }
-
-    /// One more than the number of `rows` that sort before the row.
-    fn rank_among(&mut self, subject: &Subject, rows: Rel, keys: &[SortKey]) -> Result<Expr> {
-        let (mut before, mut ties) = (Vec::new(), Vec::new());
-        for key in keys {
-            let (other, own) = (key.expr.clone(), self.for_row(subject, key.expr.clone())?);
-            let (first, last) = match key.nulls_first {
-                true => (other.clone(), own.clone()),
-                false => (own.clone(), other.clone()),
-            };
-            let by_null = Expr::And(vec![is_null(first), is_null(last).negate()]);
-            let op = match key.descending {
-                true => CompareOp::Gt,
-                false => CompareOp::Lt,
-            };
-            let by_value = compared(op, other.clone(), own.clone());
-            let is_before = Expr::Coalesce(vec![by_value, by_null], DataType::Bool);
-            let terms = ties.iter().chain([&is_before]).map(|term| self.copy(term));
-            before.push(Expr::all(terms.collect::<Result<_>>()?));
-            ties.push(Expr::Same(Box::new(other), Box::new(own)));
-        }
-        let rows = self.scored(subject, rows, keys.iter().map(|key| &key.expr));
-        let count = AggregateCall {
-            filter: Some(Expr::Or(before)),
-            ..aggregate_of(AggregateKind::CountStar, Vec::new(), DataType::Int8)
-        };
-        let count = or_null(self.total(rows, count, WHAT)?);
-        self.call("+", vec![count, bigint(1)], Span::empty())
-    }
-
-    /// A step for each ranking of `rrf`. It has passed if the ranking contributes to the row's score.
-    fn ranking_steps(&mut self, subject: &Subject, labels: Vec<String>) -> Result<Vec<Step>> {
-        let Some(fusion) = &subject.fusion else {
-            return Ok(Vec::new());
-        };
-        let (mut steps, mut labels) = (Vec::new(), labels.into_iter());
-        let key = self.for_row(subject, fusion.key.clone())?;
-        for (number, (order, list)) in (1..).zip(&fusion.rankings) {
-            let place = self.call(
-                "array_position",
-                vec![list.clone(), key.clone()],
-                Span::empty(),
-            )?;
-            let place = self.convert(place, DataType::Int8, false)?;
-            let mut keys = vec![order.clone()];
-            keys.extend(Self::key_order(&subject.scan, &keys));
-            let exact = self.rank_among(subject, subject.rows.clone(), &keys)?;
-            let value = or_null(self.for_row(subject, order.expr.clone())?);
-            let exact = only_if(is_ranked(value, order.descending), exact);
-            steps.push([
-                text(format!("ranking {number}")),
-                labels.next().map_or(null(TEXT), text),
-                self.values_of_row(subject, vec![(None, order.expr.clone())])?,
-                is_null(place.clone()).negate(),
-                Expr::Coalesce(vec![place, exact], DataType::Int8),
-            ]);
-        }
-        Ok(steps)
-    }
-
-    /// The row's exact rank, and whether the query returns it. A row that the conditions exclude gets the rank that it
-    /// would have.
-    fn place_in_order(
-        &mut self,
-        subject: &Subject,
-        keys: &[SortKey],
-        limits: &Limits,
-    ) -> Result<(Expr, Expr)> {
-        let rows = match &subject.fusion {
-            Some(fusion) => filtered(subject.table.clone(), fusion.is_among(null(DataType::Int8))),
-            None => subject.rows.clone(),
-        };
-        let mut rank = match keys {
-            [] => null(DataType::Int8),
-            keys => self.rank_among(subject, rows.clone(), keys)?,
-        };
-        if subject.fusion.is_some() {
-            let score = self.for_row(subject, keys[0].expr.clone())?;
-            rank = only_if(is_null(score).negate(), rank);
-        }
-        // The query itself is run, because a vector search may miss a row.
-        let rows = self.scored(subject, rows, keys.iter().map(|key| &key.expr));
-        let key = Self::key_order(&subject.scan, &[]).into_iter();
-        let key = key.map(|column| (String::new(), column.expr)).collect();
-        let query = self.finish_select(rows, key, keys.to_vec(), false, None)?;
-        let query = self.limited(query, limits.clone())?;
-        let found = filtered(query.rel, subject.is_row.clone());
-        let returned = self.scalar(found, Expr::bool(true), WHAT)?;
-        Ok((rank, is_true(returned)))
-    }
-
-    fn result_step(
-        &mut self,
-        subject: &Subject,
-        (exists, conditions): (&Expr, &[Condition]),
-        (rank, returned): (Expr, Expr),
-        limits: &Limits,
-    ) -> Result<Step> {
-        let mut reasons = vec![(exists.clone().negate(), text("no such row"))];
-        for condition in conditions.iter().filter(|condition| condition.is_required) {
-            let reason = text(format!("excluded by condition {}", condition.number));
-            reasons.push((is_true(condition.passed.clone()).negate(), reason));
-        }
-        let excluded = reasons.iter().map(|(is_excluded, _)| is_excluded.clone());
-        let admitted_rank = only_if(Expr::Or(excluded.collect()).negate(), rank.clone());
-        reasons.push((returned.clone(), text("returned")));
-        if subject.fusion.is_some() {
-            reasons.push((is_null(rank.clone()), text("in none of the rankings")));
-        }
-        let offset = limits.offset.iter().cloned().chain([bigint(0)]);
-        let offset = Expr::Coalesce(offset.collect(), DataType::Int8);
-        let is_on_page = Expr::And(vec![
-            compared(CompareOp::Gt, rank.clone(), offset),
-            compared(CompareOp::LtEq, rank, page_end(limits, 0)),
-        ]);
-        reasons.push((is_on_page, text("missed by the approximate search")));
-        let reason = case(reasons, text("outside of LIMIT and OFFSET"));
-        Ok([text("result"), null(TEXT), reason, returned, admitted_rank])
-    }
-
-    /// Without the row, only the last step is shown.
-    fn table_of_steps(&mut self, steps: Vec<Step>, exists: Expr) -> Query {
-        let columns = COLUMNS.map(|(name, data_type)| {
-            let column = ResultColumn {
-                name: name.to_owned(),
-                data_type,
-                shown_as: None,
-                source: Default::default(),
-            };
-            (self.column_id(), column)
+        let most = Expr::Constant(Value::Int4(SHOWN_CHARS_MAX as i32), DataType::Int4);
+        let shown = binder.call("left", vec![shown, most], span)?;
+        let shown = Expr::Coalesce(vec![shown, text("NULL")], TEXT);
+        parts.push(match label {
+            Some(label) => binder.call("concat_ws", vec![text(" = "), text(label), shown], span)?,
+            None => shown,
         });
-        let rel = Rel::Values {
-            columns: columns.iter().map(|(id, c)| (*id, c.data_type)).collect(),
-            rows: steps.into_iter().map(Vec::from).collect(),
+    }
+    let all = binder.call("concat_ws", parts, span)?;
+    let all = for_row(binder, subject, all)?;
+    Ok(Expr::Coalesce(vec![error_of(&all), all], TEXT))
+}
+
+/// One more than the number of `rows` that sort before the row.
+fn rank_among(
+    binder: &mut Binder<'_>,
+    subject: &Subject,
+    rows: Rel,
+    keys: &[SortKey],
+) -> Result<Expr> {
+    let (mut before, mut ties) = (Vec::new(), Vec::new());
+    for key in keys {
+        let (other, own) = (
+            key.expr.clone(),
+            for_row(binder, subject, key.expr.clone())?,
+        );
+        let (first, last) = match key.nulls_first {
+            true => (other.clone(), own.clone()),
+            false => (own.clone(), other.clone()),
         };
-        let step = Expr::column(columns[0].0, TEXT);
-        let is_result = compared(CompareOp::Eq, step, text("result"));
-        Query {
-            rel: filtered(rel, Expr::Or(vec![is_result, exists])),
-            columns: columns.into(),
-        }
+        let by_null = Expr::And(vec![is_null(first), is_null(last).negate()]);
+        let op = match key.descending {
+            true => CompareOp::Gt,
+            false => CompareOp::Lt,
+        };
+        let by_value = compared(op, other.clone(), own.clone());
+        let is_before = Expr::Coalesce(vec![by_value, by_null], DataType::Bool);
+        let terms = ties
+            .iter()
+            .chain([&is_before])
+            .map(|term| binder.copy(term));
+        before.push(Expr::all(terms.collect::<Result<_>>()?));
+        ties.push(Expr::Same(Box::new(other), Box::new(own)));
+    }
+    let rows = scored(
+        &binder.statement,
+        subject,
+        rows,
+        keys.iter().map(|key| &key.expr),
+    );
+    let count = AggregateCall {
+        filter: Some(Expr::Or(before)),
+        ..aggregate_of(AggregateKind::CountStar, Vec::new(), DataType::Int8)
+    };
+    let count = or_null(search::total(binder, rows, count, WHAT)?);
+    binder.call("+", vec![count, bigint(1)], Span::empty())
+}
+
+/// A step for each ranking of `rrf`. It has passed if the ranking contributes to the row's score.
+fn ranking_steps(
+    binder: &mut Binder<'_>,
+    subject: &Subject,
+    labels: Vec<String>,
+) -> Result<Vec<Step>> {
+    let Some(fusion) = &subject.fusion else {
+        return Ok(Vec::new());
+    };
+    let (mut steps, mut labels) = (Vec::new(), labels.into_iter());
+    let key = for_row(binder, subject, fusion.key.clone())?;
+    for (number, (order, list)) in (1..).zip(&fusion.rankings) {
+        let place = binder.call(
+            "array_position",
+            vec![list.clone(), key.clone()],
+            Span::empty(),
+        )?;
+        let place = binder.convert(place, DataType::Int8, false)?;
+        let mut keys = vec![order.clone()];
+        keys.extend(Binder::key_order(&subject.scan, &keys));
+        let exact = rank_among(binder, subject, subject.rows.clone(), &keys)?;
+        let value = or_null(for_row(binder, subject, order.expr.clone())?);
+        let exact = only_if(is_ranked(value, order.descending), exact);
+        steps.push([
+            text(format!("ranking {number}")),
+            labels.next().map_or(null(TEXT), text),
+            values_of_row(binder, subject, vec![(None, order.expr.clone())])?,
+            is_null(place.clone()).negate(),
+            Expr::Coalesce(vec![place, exact], DataType::Int8),
+        ]);
+    }
+    Ok(steps)
+}
+
+/// The row's exact rank, and whether the query returns it. A row that the conditions exclude gets the rank that it
+/// would have.
+fn place_in_order(
+    binder: &mut Binder<'_>,
+    subject: &Subject,
+    keys: &[SortKey],
+    limits: &Limits,
+) -> Result<(Expr, Expr)> {
+    let rows = match &subject.fusion {
+        Some(fusion) => filtered(subject.table.clone(), fusion.is_among(null(DataType::Int8))),
+        None => subject.rows.clone(),
+    };
+    let mut rank = match keys {
+        [] => null(DataType::Int8),
+        keys => rank_among(binder, subject, rows.clone(), keys)?,
+    };
+    if subject.fusion.is_some() {
+        let score = for_row(binder, subject, keys[0].expr.clone())?;
+        rank = only_if(is_null(score).negate(), rank);
+    }
+    // The query itself is run, because a vector search may miss a row.
+    let rows = scored(
+        &binder.statement,
+        subject,
+        rows,
+        keys.iter().map(|key| &key.expr),
+    );
+    let key = Binder::key_order(&subject.scan, &[]).into_iter();
+    let key = key.map(|column| (String::new(), column.expr)).collect();
+    let query = binder.finish_select(rows, key, keys.to_vec(), false, None)?;
+    let query = binder.limited(query, limits.clone())?;
+    let found = filtered(query.rel, subject.is_row.clone());
+    let returned = search::scalar(binder, found, Expr::bool(true), WHAT)?;
+    Ok((rank, is_true(returned)))
+}
+
+fn result_step(
+    subject: &Subject,
+    (exists, conditions): (&Expr, &[Condition]),
+    (rank, returned): (Expr, Expr),
+    limits: &Limits,
+) -> Result<Step> {
+    let mut reasons = vec![(exists.clone().negate(), text("no such row"))];
+    for condition in conditions.iter().filter(|condition| condition.is_required) {
+        let reason = text(format!("excluded by condition {}", condition.number));
+        reasons.push((is_true(condition.passed.clone()).negate(), reason));
+    }
+    let excluded = reasons.iter().map(|(is_excluded, _)| is_excluded.clone());
+    let admitted_rank = only_if(Expr::Or(excluded.collect()).negate(), rank.clone());
+    reasons.push((returned.clone(), text("returned")));
+    if subject.fusion.is_some() {
+        reasons.push((is_null(rank.clone()), text("in none of the rankings")));
+    }
+    let offset = limits.offset.iter().cloned().chain([bigint(0)]);
+    let offset = Expr::Coalesce(offset.collect(), DataType::Int8);
+    let is_on_page = Expr::And(vec![
+        compared(CompareOp::Gt, rank.clone(), offset),
+        compared(CompareOp::LtEq, rank, page_end(limits, 0)),
+    ]);
+    reasons.push((is_on_page, text("missed by the approximate search")));
+    let reason = case(reasons, text("outside of LIMIT and OFFSET"));
+    Ok([text("result"), null(TEXT), reason, returned, admitted_rank])
+}
+
+/// Without the row, only the last step is shown.
+fn table_of_steps(statement: &mut Statement, steps: Vec<Step>, exists: Expr) -> Query {
+    let columns = COLUMNS.map(|(name, data_type)| {
+        let column = ResultColumn {
+            name: name.to_owned(),
+            data_type,
+            shown_as: None,
+            source: Default::default(),
+        };
+        (statement.column_id(), column)
+    });
+    let rel = Rel::Values {
+        columns: columns.iter().map(|(id, c)| (*id, c.data_type)).collect(),
+        rows: steps.into_iter().map(Vec::from).collect(),
+    };
+    let step = Expr::column(columns[0].0, TEXT);
+    let is_result = compared(CompareOp::Eq, step, text("result"));
+    Query {
+        rel: filtered(rel, Expr::Or(vec![is_result, exists])),
+        columns: columns.into(),
     }
 }

@@ -13,8 +13,8 @@ use nodedb_sql::extension::{self, Arbiter};
 use nodedb_types::{Collection, Failure, Index, Result, SqlState};
 use sqlparser::ast;
 
-use crate::bind::Binder;
 use crate::bind::name::{NamedRelation, fold_case};
+use crate::bind::{Binder, define};
 
 /// What stands behind ON CONFLICT.
 struct Target {
@@ -23,101 +23,99 @@ struct Target {
     condition: Vec<Expr>,
 }
 
-impl Binder<'_> {
-    /// Infers the arbiters of an `ON CONFLICT` target. Returns whether the primary key matches, and the unique indexes that
-    /// match.
-    pub(super) fn arbiters(
-        &mut self,
-        written: &super::Target,
-        unique: Vec<Arc<Index>>,
-        target: &ast::ConflictTarget,
-    ) -> Result<(bool, Vec<Arc<Index>>)> {
-        let (scan, relation) = (&written.scan, &written.relation);
-        let collection = &scan.collection;
-        let target = match extension::arbiter(target) {
-            Arbiter::Constraint(name) => {
-                return constraint(collection, unique, &schema_and_name(name)?.1);
-            }
-            Arbiter::Columns(names) => {
-                let names: Vec<_> = names.iter().cloned().map(ast::Expr::Identifier).collect();
-                self.conflict_elements(names.iter().collect(), None, scan, relation)?
-            }
-            Arbiter::Index(elements, condition) => {
-                self.conflict_elements(elements, condition, scan, relation)?
-            }
-        };
-        let column = |at: &usize| {
-            let data_type = collection.columns[*at].data_type;
-            Expr::column(scan.columns[*at], data_type)
-        };
-        let by_key = collection.has_key() && {
-            let key: Vec<Expr> = collection.key.iter().map(column).collect();
-            are_same(&key, &target.elements)
-        };
-        let mut indexes = Vec::new();
-        for index in unique {
-            let element = |at: &usize| {
-                let mut computed = scan.computed.iter();
-                let held = computed.find(|(id, _)| *id == scan.columns[*at]);
-                match held {
-                    None => column(at),
-                    Some((_, held)) => match partial(held).filter(|_| index.condition.is_some()) {
-                        Some((_, expression)) => expression.clone(),
-                        None => held.clone(),
-                    },
-                }
-            };
-            let elements: Vec<Expr> = index.columns.iter().map(element).collect();
-            if !are_same(&elements, &target.elements) {
-                continue;
-            }
-            let condition = match &index.condition {
-                Some(condition) => self
-                    .over(collection, &written.table, condition)?
-                    .conjuncts(),
-                None => Vec::new(),
-            };
-            if condition.iter().all(|term| has(&target.condition, term)) {
-                indexes.push(index);
-            }
+/// Infers the arbiters of an `ON CONFLICT` target. Returns whether the primary key matches, and the unique indexes that
+/// match.
+pub(super) fn infer(
+    binder: &mut Binder<'_>,
+    written: &super::Target,
+    unique: Vec<Arc<Index>>,
+    target: &ast::ConflictTarget,
+) -> Result<(bool, Vec<Arc<Index>>)> {
+    let (scan, relation) = (&written.scan, &written.relation);
+    let collection = &scan.collection;
+    let target = match extension::arbiter(target) {
+        Arbiter::Constraint(name) => {
+            return constraint(collection, unique, &schema_and_name(name)?.1);
         }
-        match by_key || !indexes.is_empty() {
-            true => Ok((by_key, indexes)),
-            false => Err(Failure::new(
-                SqlState::InvalidColumnReference,
-                "there is no unique or exclusion constraint matching the ON CONFLICT specification",
-            )),
+        Arbiter::Columns(names) => {
+            let names: Vec<_> = names.iter().cloned().map(ast::Expr::Identifier).collect();
+            conflict_elements(binder, names.iter().collect(), None, scan, relation)?
+        }
+        Arbiter::Index(elements, condition) => {
+            conflict_elements(binder, elements, condition, scan, relation)?
+        }
+    };
+    let column = |at: &usize| {
+        let data_type = collection.columns[*at].data_type;
+        Expr::column(scan.columns[*at], data_type)
+    };
+    let by_key = collection.has_key() && {
+        let key: Vec<Expr> = collection.key.iter().map(column).collect();
+        are_same(&key, &target.elements)
+    };
+    let mut indexes = Vec::new();
+    for index in unique {
+        let element = |at: &usize| {
+            let mut computed = scan.computed.iter();
+            let held = computed.find(|(id, _)| *id == scan.columns[*at]);
+            match held {
+                None => column(at),
+                Some((_, held)) => match partial(held).filter(|_| index.condition.is_some()) {
+                    Some((_, expression)) => expression.clone(),
+                    None => held.clone(),
+                },
+            }
+        };
+        let elements: Vec<Expr> = index.columns.iter().map(element).collect();
+        if !are_same(&elements, &target.elements) {
+            continue;
+        }
+        let condition = match &index.condition {
+            Some(condition) => {
+                define::over(binder, collection, &written.table, condition)?.conjuncts()
+            }
+            None => Vec::new(),
+        };
+        if condition.iter().all(|term| has(&target.condition, term)) {
+            indexes.push(index);
         }
     }
+    match by_key || !indexes.is_empty() {
+        true => Ok((by_key, indexes)),
+        false => Err(Failure::new(
+            SqlState::InvalidColumnReference,
+            "there is no unique or exclusion constraint matching the ON CONFLICT specification",
+        )),
+    }
+}
 
-    fn conflict_elements(
-        &mut self,
-        elements: Vec<&ast::Expr>,
-        condition: Option<&ast::Expr>,
-        scan: &Scan,
-        relation: &NamedRelation,
-    ) -> Result<Target> {
-        let collection = &scan.collection;
-        let mut target = Target {
-            elements: Vec::new(),
-            condition: Vec::new(),
-        };
-        for element in elements {
-            if let ast::Expr::Identifier(name) = element
-                && let Some(column) = relation.columns.iter().find(|c| c.name == fold_case(name))
-            {
-                self.statement.permissions.names(column.id);
-                target.elements.push(self.value_of(column, false));
-                continue;
-            }
-            let element = self.over_tree(collection, relation, element)?;
-            target.elements.push(self.resolve_unknown(element)?);
+fn conflict_elements(
+    binder: &mut Binder<'_>,
+    elements: Vec<&ast::Expr>,
+    condition: Option<&ast::Expr>,
+    scan: &Scan,
+    relation: &NamedRelation,
+) -> Result<Target> {
+    let collection = &scan.collection;
+    let mut target = Target {
+        elements: Vec::new(),
+        condition: Vec::new(),
+    };
+    for element in elements {
+        if let ast::Expr::Identifier(name) = element
+            && let Some(column) = relation.columns.iter().find(|c| c.name == fold_case(name))
+        {
+            binder.statement.permissions.names(column.id);
+            target.elements.push(binder.value_of(column, false));
+            continue;
         }
-        if let Some(condition) = condition {
-            target.condition = self.over_tree(collection, relation, condition)?.conjuncts();
-        }
-        Ok(target)
+        let element = define::over_tree(binder, collection, relation, element)?;
+        target.elements.push(binder.resolve_unknown(element)?);
     }
+    if let Some(condition) = condition {
+        target.condition = define::over_tree(binder, collection, relation, condition)?.conjuncts();
+    }
+    Ok(target)
 }
 
 fn has(all: &[Expr], one: &Expr) -> bool {

@@ -1,12 +1,14 @@
 //! UPDATE and DELETE: the statements that change existing rows.
 
 use super::*;
+use super::{check_query, inline_trigger, temporal, trigger};
+use crate::bind::{define, history, policy};
 
 impl Binder<'_> {
     pub(in crate::bind) fn update(&mut self, update: &ast::Update) -> Result<BoundWrite> {
         refuse_update_clauses(update)?;
         let target = self.target_factor(&update.table.relation, Command::Update)?;
-        let scan = &target.scan;
+        let (scan, collection) = (&target.scan, &target.scan.collection);
         let from = match &update.from {
             None => &[][..],
             Some(
@@ -31,47 +33,49 @@ impl Binder<'_> {
             .map(|(column, _)| *column)
             .collect();
         self.may_write_target(&target, Privilege::Update, &changed)?;
-        let portion = self.portion(
+        let portion = temporal::portion(
+            self,
             &target,
             Temporal::of(&update.table.relation),
             &mut rel,
             assignments.as_mut(),
         )?;
         let assigned = assignments.iter().flatten().map(|(column, _)| *column);
-        let generated = self.generated_of(&scan.collection, &target.table)?;
+        let generated = define::generated_of(self, collection, &target.table)?;
         let mut assigned = with_generated(assigned.collect(), &generated, scan);
         // The row triggers of a partitioned table are fired by its partitions.
         let inlined = scan
             .partitions
             .is_none()
             .then(|| {
-                self.inline_triggers(scan, assignments.as_deref().unwrap_or_default(), &assigned)
+                inline_trigger::as_assignments(
+                    self,
+                    scan,
+                    assignments.as_deref().unwrap_or_default(),
+                    &assigned,
+                )
             })
             .flatten();
-        let triggers = self.triggers(
-            &scan.collection,
+        let triggers = trigger::triggers(
+            self,
+            collection,
             &[Event::Update],
             &assigned,
             inlined.is_some(),
         )?;
         if let Some(all) = inlined {
             assigned = with_generated(all.iter().map(|(at, _)| *at).collect(), &generated, scan);
-            self.note_cascades(&scan.collection, &[Event::Update], &assigned);
+            trigger::note_cascades(self, collection, &[Event::Update], &assigned);
             assignments = Some(all);
         }
-        let watched = self.watched(
-            &scan.collection,
-            assigned,
-            Command::Update,
-            triggers.as_deref(),
-        );
-        let checks = self.checks_of(&scan.collection, &target.table)?;
+        let watched = self.watched(collection, assigned, Command::Update, triggers.as_deref());
+        let checks = define::checks_of(self, collection, &target.table)?;
         let (returning, columns) = self.returning(update.returning.as_deref(), scope, scan)?;
         let command = PolicyCommand::Update;
         self.read_through_views(&target);
         let policies = self.as_writer_of(&target, |binder| {
-            let is_read = binder.guard_target(&mut rel, scan, command)?;
-            binder.row_checks(&scan.collection, &scan.columns, command, is_read)
+            let is_read = policy::guard_target(binder, &mut rel, scan, command)?;
+            policy::row_checks(binder, collection, &scan.columns, command, is_read)
         })?;
         let mut queried = Conditions::default();
         let policies = queried.take_policies(Checked::Updated, policies);
@@ -88,9 +92,9 @@ impl Binder<'_> {
             portion,
             partitions: None,
             policies,
-            check_queries: self.check_queries(scan, queried.clone())?,
+            check_queries: check_query::check_queries(&mut self.statement, scan, queried.clone())?,
             command: Command::Update,
-            collection: scan.collection.clone(),
+            collection: collection.clone(),
             returning,
             generated,
             checks,
@@ -123,7 +127,7 @@ impl Binder<'_> {
         let mut erasable = None;
         if let Some(Temporal::History(before)) = &temporal {
             target = self.history_target(&target)?;
-            erasable = Some(self.erasable(&target.scan, before.as_ref())?);
+            erasable = Some(history::erasable(self, &target.scan, before.as_ref())?);
         }
         let scan = &target.scan;
         let using = delete.using.as_deref().unwrap_or_default();
@@ -141,10 +145,10 @@ impl Binder<'_> {
             }
             None => self.may_write_target(&target, Privilege::Delete, &[])?,
         }
-        let portion = self.portion(&target, temporal, &mut rel, None)?;
+        let portion = temporal::portion(self, &target, temporal, &mut rel, None)?;
         let alone = using.is_empty();
         let checks = Vec::new();
-        let triggers = self.triggers(&scan.collection, &[Event::Delete], &[], false)?;
+        let triggers = trigger::triggers(self, &scan.collection, &[Event::Delete], &[], false)?;
         let watched = self.watched(
             &scan.collection,
             Vec::new(),
@@ -155,7 +159,7 @@ impl Binder<'_> {
 
         self.read_through_views(&target);
         self.as_writer_of(&target, |binder| {
-            binder.guard_target(&mut rel, scan, PolicyCommand::Delete)
+            policy::guard_target(binder, &mut rel, scan, PolicyCommand::Delete)
         })?;
         let kind = WriteKind::Change {
             rel,

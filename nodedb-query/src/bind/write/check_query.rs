@@ -10,7 +10,7 @@ use nodedb_planner::plan::{CheckQuery, Checked, Violation};
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::target::Target;
-use crate::bind::Binder;
+use crate::bind::state::Statement;
 
 /// The conditions on written rows that must be checked by a separate query. Each is stored with the kind of rows that it
 /// applies to, and the violation to report.
@@ -62,72 +62,70 @@ impl Conditions {
     }
 }
 
-impl Binder<'_> {
-    /// Builds one check query for each kind of written row that has conditions.
-    pub(super) fn check_queries(
-        &mut self,
-        scan: &Scan,
-        conditions: Conditions,
-    ) -> Result<Option<Arc<[CheckQuery]>>> {
-        let (mut queries, mut rest) = (Vec::new(), conditions.0);
-        while let Some(&(rows, ..)) = rest.first() {
-            let own = rest.extract_if(.., |(of, ..)| *of == rows);
-            let (violations, conditions) = own.map(|(_, violation, e)| (violation, e)).unzip();
-            queries.push(CheckQuery {
-                rows,
-                query: self.check_query(scan, conditions)?,
-                violations,
-            });
-        }
-        Ok((!queries.is_empty()).then(|| queries.into()))
+/// Builds one check query for each kind of written row that has conditions.
+pub(super) fn check_queries(
+    statement: &mut Statement,
+    scan: &Scan,
+    conditions: Conditions,
+) -> Result<Option<Arc<[CheckQuery]>>> {
+    let (mut queries, mut rest) = (Vec::new(), conditions.0);
+    while let Some(&(rows, ..)) = rest.first() {
+        let own = rest.extract_if(.., |(of, ..)| *of == rows);
+        let (violations, conditions) = own.map(|(_, violation, e)| (violation, e)).unzip();
+        queries.push(CheckQuery {
+            rows,
+            query: check_query(statement, scan, conditions)?,
+            violations,
+        });
     }
+    Ok((!queries.is_empty()).then(|| queries.into()))
+}
 
-    /// A row for which a condition is not true, with the position of the first such condition in its last column.
-    fn check_query(&mut self, scan: &Scan, conditions: Vec<Expr>) -> Result<Query> {
-        let mut read = conditions.iter().flat_map(Expr::columns);
-        if read.any(|(id, _)| scan.position(id).is_none()) {
-            let what = "a text search in a condition that written rows must satisfy";
-            return Err(Failure::unsupported(what));
-        }
-        let branch = |(condition, at): (Expr, i32)| {
-            let holds = Expr::Coalesce(vec![condition, Expr::bool(false)], DataType::Bool);
-            let position = Expr::Constant(Value::Int4(at), DataType::Int4);
-            (holds.negate(), position)
-        };
-        let first_failed = Expr::Case {
-            branches: conditions.into_iter().zip(0..).map(branch).collect(),
-            otherwise: Box::new(Expr::Constant(Value::Null, DataType::Int4)),
-            data_type: DataType::Int4,
-        };
-        let row = Rel::Scan(scan.clone()).columns();
-        let (failed, own) = (self.column_id(), row.iter());
-        let own = own.map(|(id, data_type)| (*id, Expr::column(*id, *data_type)));
-        let expressions: Vec<(ColumnId, Expr)> = own.chain([(failed, first_failed)]).collect();
-        let columns = expressions.iter().map(|(id, e)| {
-            let column = ResultColumn {
-                name: format!("{id:?}"),
-                data_type: e.data_type(),
-                shown_as: None,
-                source: Default::default(),
-            };
-            (*id, column)
-        });
-        let columns = columns.collect();
-        // The rows to check take its place.
-        let input = Box::new(Rel::Values {
-            columns: row,
-            rows: Vec::new(),
-        });
-        let violations = Rel::Filter {
-            input: Box::new(Rel::Project { input, expressions }),
-            predicate: Expr::IsNull(Box::new(Expr::column(failed, DataType::Int4))).negate(),
-        };
-        let mut rel = Rel::Limit {
-            input: Box::new(violations),
-            limit: Some(Expr::Constant(Value::Int8(1), DataType::Int8)),
-            offset: None,
-        };
-        self.statement.attach_extras(&mut rel);
-        Ok(Query { rel, columns })
+/// A row for which a condition is not true, with the position of the first such condition in its last column.
+fn check_query(statement: &mut Statement, scan: &Scan, conditions: Vec<Expr>) -> Result<Query> {
+    let mut read = conditions.iter().flat_map(Expr::columns);
+    if read.any(|(id, _)| scan.position(id).is_none()) {
+        let what = "a text search in a condition that written rows must satisfy";
+        return Err(Failure::unsupported(what));
     }
+    let branch = |(condition, at): (Expr, i32)| {
+        let holds = Expr::Coalesce(vec![condition, Expr::bool(false)], DataType::Bool);
+        let position = Expr::Constant(Value::Int4(at), DataType::Int4);
+        (holds.negate(), position)
+    };
+    let first_failed = Expr::Case {
+        branches: conditions.into_iter().zip(0..).map(branch).collect(),
+        otherwise: Box::new(Expr::Constant(Value::Null, DataType::Int4)),
+        data_type: DataType::Int4,
+    };
+    let row = Rel::Scan(scan.clone()).columns();
+    let (failed, own) = (statement.column_id(), row.iter());
+    let own = own.map(|(id, data_type)| (*id, Expr::column(*id, *data_type)));
+    let expressions: Vec<(ColumnId, Expr)> = own.chain([(failed, first_failed)]).collect();
+    let columns = expressions.iter().map(|(id, e)| {
+        let column = ResultColumn {
+            name: format!("{id:?}"),
+            data_type: e.data_type(),
+            shown_as: None,
+            source: Default::default(),
+        };
+        (*id, column)
+    });
+    let columns = columns.collect();
+    // The rows to check take its place.
+    let input = Box::new(Rel::Values {
+        columns: row,
+        rows: Vec::new(),
+    });
+    let violations = Rel::Filter {
+        input: Box::new(Rel::Project { input, expressions }),
+        predicate: Expr::IsNull(Box::new(Expr::column(failed, DataType::Int4))).negate(),
+    };
+    let mut rel = Rel::Limit {
+        input: Box::new(violations),
+        limit: Some(Expr::Constant(Value::Int8(1), DataType::Int8)),
+        offset: None,
+    };
+    statement.attach_extras(&mut rel);
+    Ok(Query { rel, columns })
 }

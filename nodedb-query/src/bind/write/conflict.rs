@@ -13,10 +13,11 @@ use nodedb_types::schema::IndexState;
 use nodedb_types::{Failure, Index, Result, SqlState};
 use sqlparser::ast;
 
+use super::arbiter;
 use super::check_query::Conditions;
 use super::target::Target;
-use crate::bind::Binder;
 use crate::bind::name::{NamedRelation, Scope};
+use crate::bind::{Binder, policy};
 
 #[derive(Clone)]
 pub(super) struct Conflict {
@@ -109,7 +110,7 @@ impl Binder<'_> {
         let unique = indexes.into_iter().filter(is_unique);
         let (by_key, indexes) = match &on.conflict_target {
             None => (true, unique.collect()),
-            Some(target) => self.arbiters(written, unique.collect(), target)?,
+            Some(target) => arbiter::infer(self, written, unique.collect(), target)?,
         };
         let indexes: Arc<[Arc<Index>]> = indexes.into();
         let update = match &on.action {
@@ -230,14 +231,14 @@ impl Binder<'_> {
         queried: &mut Conditions,
     ) -> Result<(Option<Expr>, Vec<RowCheck>)> {
         let (collection, columns) = (&scan.collection, &scan.columns);
-        if !self.is_guarded(collection) {
+        if !policy::is_guarded(self, collection) {
             return Ok((None, Vec::new()));
         }
         let mut all = Vec::new();
         for command in [PolicyCommand::Select, PolicyCommand::Update] {
-            all.extend(self.allowed(collection, columns, command)?.conjuncts());
+            all.extend(policy::using_condition(self, collection, columns, command)?.conjuncts());
         }
-        let policies = self.row_checks(collection, columns, PolicyCommand::Update, true)?;
+        let policies = policy::row_checks(self, collection, columns, PolicyCommand::Update, true)?;
         Ok((
             queried.take_allowed(Expr::all(all)),
             queried.take_policies(Checked::Updated, policies),

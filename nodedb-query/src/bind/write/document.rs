@@ -11,7 +11,7 @@ use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
 use crate::bind::sequence::is_default;
-use crate::bind::{Binder, document, type_of};
+use crate::bind::{Binder, define, document, type_of};
 
 /// What makes an object of names and values.
 const OBJECT: &str = "jsonb_build_object";
@@ -102,237 +102,240 @@ impl AssignedPath {
     }
 }
 
-impl Binder<'_> {
-    /// Fills the column values `given` of an inserted row from a whole document or from individual fields. `at` is the
-    /// position of the document column.
-    pub(super) fn document_row(
-        &mut self,
-        collection: &Collection,
-        at: usize,
-        given: &mut [Option<Expr>],
-        whole: Option<Expr>,
-        fields: Vec<(String, Expr)>,
-    ) -> Result<()> {
-        let mut fields = fields;
-        let whole = match whole.as_ref().and_then(members_of) {
-            Some(members) => {
-                for (name, value) in members {
-                    let column = own_columns(collection, at);
-                    let mut column = column.filter(|c| collection.columns[*c].name == name);
-                    match column.next() {
-                        Some(column) => {
-                            given[column] = Some(self.member_into(collection, column, value)?);
-                        }
-                        None => fields.push((name, value)),
+/// Fills the column values `given` of an inserted row from a whole document or from individual fields. `at` is the
+/// position of the document column.
+pub(super) fn row_of(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    at: usize,
+    given: &mut [Option<Expr>],
+    whole: Option<Expr>,
+    fields: Vec<(String, Expr)>,
+) -> Result<()> {
+    let mut fields = fields;
+    let whole = match whole.as_ref().and_then(members_of) {
+        Some(members) => {
+            for (name, value) in members {
+                let column = own_columns(collection, at);
+                let mut column = column.filter(|c| collection.columns[*c].name == name);
+                match column.next() {
+                    Some(column) => {
+                        given[column] = Some(member_into(binder, collection, column, value)?);
                     }
+                    None => fields.push((name, value)),
                 }
-                None
             }
-            None => whole,
-        };
-        let mut arguments = Vec::with_capacity(2 * fields.len());
-        for (name, value) in fields {
-            arguments.extend([text(&name), value]);
+            None
         }
-        let named = match arguments.is_empty() && whole.is_some() {
-            true => None,
-            false => Some(self.call(OBJECT, arguments, Span::empty())?),
-        };
-        let Some(whole) = whole else {
-            given[at] = named;
-            return Ok(());
-        };
-        let (mut names, mut kept) = (vec![whole.clone()], vec![whole.clone()]);
-        for column in own_columns(collection, at) {
-            let definition = &collection.columns[column];
-            let name = text(&definition.name);
-            if definition.is_generated || definition.identity == Some(Identity::Always) {
-                kept.push(name);
-                continue;
-            }
-            names.push(name.clone());
-            if given[column].is_some() {
-                continue;
-            }
-            let has = self.call("?", vec![whole.clone(), name], Span::empty())?;
-            let member = document::field(whole.clone(), std::slice::from_ref(&definition.name))?;
-            let value = self.field_into(member, definition.data_type, false)?;
-            given[column] = Some(Expr::Case {
-                branches: vec![(has, value)],
-                otherwise: Box::new(self.default_of(collection, column)?),
-                data_type: definition.data_type,
-            });
-        }
-        let mut rest = self.call(REST, names, Span::empty())?;
-        if kept.len() > 1 {
-            kept[0] = rest;
-            rest = self.call(CHECKED, kept, Span::empty())?;
-        }
-        given[at] = Some(match named {
-            Some(named) => self.call("||", vec![rest, named], Span::empty())?,
-            None => rest,
-        });
-        Ok(())
+        None => whole,
+    };
+    let mut arguments = Vec::with_capacity(2 * fields.len());
+    for (name, value) in fields {
+        arguments.extend([text(&name), value]);
     }
-
-    /// A member of an object that is written out, on its way into a column.
-    fn member_into(&mut self, collection: &Collection, column: usize, value: Expr) -> Result<Expr> {
-        let to = collection.columns[column].data_type;
-        let value = match value {
-            Expr::Constant(Value::Text(text), _) => Expr::Unknown(Unknown::Text(text, 0)),
-            Expr::Constant(Value::Null, _) => Expr::Unknown(Unknown::Null),
-            value if type_of(&value) == Some(DataType::Jsonb) && to != DataType::Jsonb => {
-                return self.field_into(value, to, false);
-            }
-            // It has no declared type, and JSON has no other way to write most types.
-            value if matches!(type_of(&value), Some(DataType::Text(_))) => {
-                return self.convert(value, to, false);
-            }
-            value => value,
-        };
-        self.assigned(collection, column, value)
-    }
-
-    /// The column and the path in it that an assignment names, where that is no column; and what is there now.
-    fn assigned_field(
-        &mut self,
-        collection: &Collection,
-        name: &ast::ObjectName,
-    ) -> Result<Option<(usize, Vec<String>, Expr)>> {
-        let Some(at) = collection.document() else {
-            return Ok(None);
-        };
-        let parts = name_parts(name)?.into_iter().map(nodedb_sql::name::field);
-        let mut parts: Vec<String> = parts.collect();
-        let column = match collection.column(&parts[0]) {
-            Some(_) if parts.len() == 1 => return Ok(None),
-            Some(column) => {
-                parts.remove(0);
-                column
-            }
-            None if parts == [DOCUMENT] => return Ok(None),
-            None => {
-                if parts[0] == DOCUMENT {
-                    parts.remove(0);
-                }
-                at
-            }
-        };
+    let named = match arguments.is_empty() && whole.is_some() {
+        true => None,
+        false => Some(binder.call(OBJECT, arguments, Span::empty())?),
+    };
+    let Some(whole) = whole else {
+        given[at] = named;
+        return Ok(());
+    };
+    let (mut names, mut kept) = (vec![whole.clone()], vec![whole.clone()]);
+    for column in own_columns(collection, at) {
         let definition = &collection.columns[column];
-        if definition.data_type != DataType::Jsonb {
-            let message = format!("column \"{}\" has no fields", definition.name);
-            return Err(Failure::new(SqlState::DatatypeMismatch, message));
+        let name = text(&definition.name);
+        if definition.is_generated || definition.identity == Some(Identity::Always) {
+            kept.push(name);
+            continue;
         }
-        let target = self
-            .levels
-            .scopes
-            .last()
-            .and_then(|scope| scope.relations.first());
-        let id = target.and_then(|target| match column == at {
-            true => target.document,
-            false => {
-                let mut columns = target.columns.iter();
-                columns.find(|c| c.name == definition.name).map(|c| c.id)
-            }
+        names.push(name.clone());
+        if given[column].is_some() {
+            continue;
+        }
+        let has = binder.call("?", vec![whole.clone(), name], Span::empty())?;
+        let member = document::field(whole.clone(), std::slice::from_ref(&definition.name))?;
+        let value = document::field_into(binder, member, definition.data_type, false)?;
+        given[column] = Some(Expr::Case {
+            branches: vec![(has, value)],
+            otherwise: Box::new(define::default_of(binder, collection, column)?),
+            data_type: definition.data_type,
         });
-        let id = id.ok_or_else(|| Failure::internal("a document without its column"))?;
-        self.statement.permissions.names(id);
-        Ok(Some((column, parts, Expr::column(id, DataType::Jsonb))))
     }
+    let mut rest = binder.call(REST, names, Span::empty())?;
+    if kept.len() > 1 {
+        kept[0] = rest;
+        rest = binder.call(CHECKED, kept, Span::empty())?;
+    }
+    given[at] = Some(match named {
+        Some(named) => binder.call("||", vec![rest, named], Span::empty())?,
+        None => rest,
+    });
+    Ok(())
+}
 
-    /// Binds `SET a.b = value` or `UNSET a.b` as an assignment to the column that contains the field. Returns false if the
-    /// name is not a field. Call [`Binder::remove_fields`] with all `paths` afterwards.
-    pub(super) fn assign_field(
-        &mut self,
-        collection: &Collection,
-        name: &ast::ObjectName,
-        value: &ast::Expr,
-        assignments: &mut Vec<(usize, Expr)>,
-        paths: &mut Vec<AssignedPath>,
-    ) -> Result<bool> {
-        let Some((column, steps, stored)) = self.assigned_field(collection, name)? else {
-            return match is_unset(value) {
-                true => Err(Failure::unsupported("UNSET of a column")
-                    .with_hint("Set it to NULL, or to DEFAULT.")),
-                false => Ok(false),
-            };
-        };
-        let path = AssignedPath {
-            column,
-            steps,
-            stored,
-            is_removed: is_unset(value) || is_default(value),
-        };
-        paths
-            .iter()
-            .try_for_each(|other| path.check_beside(other))?;
-        if !path.is_removed {
-            let value = match self.expr(value)? {
-                Expr::Unknown(Unknown::Null) => Expr::Constant(Value::Null, DataType::Jsonb),
-                value if type_of(&value) == Some(DataType::Jsonb) => value,
-                value => self.call("to_jsonb", vec![value], Span::empty())?,
-            };
-            let own = document::field(path.stored.clone(), &path.steps)?;
-            let value = document::strict_in(value, &own)?;
-            self.change_path(&path, Some(value), assignments)?;
-            // `SET document.a = …` must not create a field beside a column `a`.
-            let first = path.steps.first();
-            if first.is_some_and(|step| collection.column(step).is_some())
-                && let Some((_, changed)) = assignments.pop()
-            {
-                assignments.push((column, self.whole_document(collection, column, changed)?));
+/// A member of an object that is written out, on its way into a column.
+fn member_into(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    column: usize,
+    value: Expr,
+) -> Result<Expr> {
+    let to = collection.columns[column].data_type;
+    let value = match value {
+        Expr::Constant(Value::Text(text), _) => Expr::Unknown(Unknown::Text(text, 0)),
+        Expr::Constant(Value::Null, _) => Expr::Unknown(Unknown::Null),
+        value if type_of(&value) == Some(DataType::Jsonb) && to != DataType::Jsonb => {
+            return document::field_into(binder, value, to, false);
+        }
+        // It has no declared type, and JSON has no other way to write most types.
+        value if matches!(type_of(&value), Some(DataType::Text(_))) => {
+            return binder.convert(value, to, false);
+        }
+        value => value,
+    };
+    binder.assigned(collection, column, value)
+}
+
+/// The column and the path in it that an assignment names, where that is no column; and what is there now.
+fn assigned_field(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    name: &ast::ObjectName,
+) -> Result<Option<(usize, Vec<String>, Expr)>> {
+    let Some(at) = collection.document() else {
+        return Ok(None);
+    };
+    let parts = name_parts(name)?.into_iter().map(nodedb_sql::name::field);
+    let mut parts: Vec<String> = parts.collect();
+    let column = match collection.column(&parts[0]) {
+        Some(_) if parts.len() == 1 => return Ok(None),
+        Some(column) => {
+            parts.remove(0);
+            column
+        }
+        None if parts == [DOCUMENT] => return Ok(None),
+        None => {
+            if parts[0] == DOCUMENT {
+                parts.remove(0);
             }
+            at
         }
-        paths.push(path);
-        Ok(true)
+    };
+    let definition = &collection.columns[column];
+    if definition.data_type != DataType::Jsonb {
+        let message = format!("column \"{}\" has no fields", definition.name);
+        return Err(Failure::new(SqlState::DatatypeMismatch, message));
     }
-
-    /// Applies the `UNSET` paths after all other assignments, removing higher array indexes first. So every array index
-    /// refers to the array as it was before the statement.
-    pub(super) fn remove_fields(
-        &mut self,
-        mut paths: Vec<AssignedPath>,
-        assignments: &mut Vec<(usize, Expr)>,
-    ) -> Result<()> {
-        paths.retain(|path| path.is_removed);
-        paths.sort_by_cached_key(|path| {
-            let places = path.steps.iter().map(|step| step.parse::<i64>().ok());
-            std::cmp::Reverse(places.collect::<Vec<_>>())
-        });
-        let mut paths = paths.iter();
-        paths.try_for_each(|path| self.change_path(path, None, assignments))
-    }
-
-    /// Sets a field to a value, or removes it.
-    fn change_path(
-        &mut self,
-        path: &AssignedPath,
-        value: Option<Expr>,
-        assignments: &mut Vec<(usize, Expr)>,
-    ) -> Result<()> {
-        let before = assignments.iter().position(|(c, _)| *c == path.column);
-        let now = before.map_or_else(|| path.stored.clone(), |at| assignments.remove(at).1);
-        let function = if value.is_some() { SET } else { UNSET };
-        let steps = path.steps.iter().map(|step| text(step));
-        let arguments = [now].into_iter().chain(value).chain(steps);
-        let changed = self.call(function, arguments.collect(), Span::empty())?;
-        assignments.push((path.column, changed));
-        Ok(())
-    }
-
-    /// Binds `SET document = value`, which replaces all fields at once. Adds a check that no field has the name of a
-    /// column.
-    pub(super) fn whole_document(
-        &mut self,
-        collection: &Collection,
-        target: usize,
-        value: Expr,
-    ) -> Result<Expr> {
-        if collection.document() != Some(target) {
-            return Ok(value);
+    let target = binder
+        .levels
+        .scopes
+        .last()
+        .and_then(|scope| scope.relations.first());
+    let id = target.and_then(|target| match column == at {
+        true => target.document,
+        false => {
+            let mut columns = target.columns.iter();
+            columns.find(|c| c.name == definition.name).map(|c| c.id)
         }
-        let names = own_columns(collection, target).map(|c| text(&collection.columns[c].name));
-        let arguments = [value].into_iter().chain(names);
-        self.call(CHECKED, arguments.collect(), Span::empty())
+    });
+    let id = id.ok_or_else(|| Failure::internal("a document without its column"))?;
+    binder.statement.permissions.names(id);
+    Ok(Some((column, parts, Expr::column(id, DataType::Jsonb))))
+}
+
+/// Binds `SET a.b = value` or `UNSET a.b` as an assignment to the column that contains the field. Returns false if the
+/// name is not a field. Call [`remove_fields`] with all `paths` afterwards.
+pub(super) fn assign_field(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    name: &ast::ObjectName,
+    value: &ast::Expr,
+    assignments: &mut Vec<(usize, Expr)>,
+    paths: &mut Vec<AssignedPath>,
+) -> Result<bool> {
+    let Some((column, steps, stored)) = assigned_field(binder, collection, name)? else {
+        return match is_unset(value) {
+            true => Err(Failure::unsupported("UNSET of a column")
+                .with_hint("Set it to NULL, or to DEFAULT.")),
+            false => Ok(false),
+        };
+    };
+    let path = AssignedPath {
+        column,
+        steps,
+        stored,
+        is_removed: is_unset(value) || is_default(value),
+    };
+    paths
+        .iter()
+        .try_for_each(|other| path.check_beside(other))?;
+    if !path.is_removed {
+        let value = match binder.expr(value)? {
+            Expr::Unknown(Unknown::Null) => Expr::Constant(Value::Null, DataType::Jsonb),
+            value if type_of(&value) == Some(DataType::Jsonb) => value,
+            value => binder.call("to_jsonb", vec![value], Span::empty())?,
+        };
+        let own = document::field(path.stored.clone(), &path.steps)?;
+        let value = document::strict_in(value, &own)?;
+        change_path(binder, &path, Some(value), assignments)?;
+        // `SET document.a = …` must not create a field beside a column `a`.
+        let first = path.steps.first();
+        if first.is_some_and(|step| collection.column(step).is_some())
+            && let Some((_, changed)) = assignments.pop()
+        {
+            assignments.push((column, whole_document(binder, collection, column, changed)?));
+        }
     }
+    paths.push(path);
+    Ok(true)
+}
+
+/// Applies the `UNSET` paths after all other assignments, removing higher array indexes first. So every array index
+/// refers to the array as it was before the statement.
+pub(super) fn remove_fields(
+    binder: &mut Binder<'_>,
+    mut paths: Vec<AssignedPath>,
+    assignments: &mut Vec<(usize, Expr)>,
+) -> Result<()> {
+    paths.retain(|path| path.is_removed);
+    paths.sort_by_cached_key(|path| {
+        let places = path.steps.iter().map(|step| step.parse::<i64>().ok());
+        std::cmp::Reverse(places.collect::<Vec<_>>())
+    });
+    let mut paths = paths.iter();
+    paths.try_for_each(|path| change_path(binder, path, None, assignments))
+}
+
+/// Sets a field to a value, or removes it.
+fn change_path(
+    binder: &mut Binder<'_>,
+    path: &AssignedPath,
+    value: Option<Expr>,
+    assignments: &mut Vec<(usize, Expr)>,
+) -> Result<()> {
+    let before = assignments.iter().position(|(c, _)| *c == path.column);
+    let now = before.map_or_else(|| path.stored.clone(), |at| assignments.remove(at).1);
+    let function = if value.is_some() { SET } else { UNSET };
+    let steps = path.steps.iter().map(|step| text(step));
+    let arguments = [now].into_iter().chain(value).chain(steps);
+    let changed = binder.call(function, arguments.collect(), Span::empty())?;
+    assignments.push((path.column, changed));
+    Ok(())
+}
+
+/// Binds `SET document = value`, which replaces all fields at once. Adds a check that no field has the name of a
+/// column.
+pub(super) fn whole_document(
+    binder: &mut Binder<'_>,
+    collection: &Collection,
+    target: usize,
+    value: Expr,
+) -> Result<Expr> {
+    if collection.document() != Some(target) {
+        return Ok(value);
+    }
+    let names = own_columns(collection, target).map(|c| text(&collection.columns[c].name));
+    let arguments = [value].into_iter().chain(names);
+    binder.call(CHECKED, arguments.collect(), Span::empty())
 }

@@ -14,7 +14,7 @@ use nodedb_types::trigger::{Event, Timing, Trigger};
 use nodedb_types::{Collection, DataType};
 use sqlparser::ast;
 
-use super::trigger::{Versions, is_fired};
+use super::trigger::{self, Versions, is_fired};
 use crate::bind::Binder;
 
 /// The slot of `NEW`.
@@ -129,130 +129,131 @@ fn expression(body: &Body, id: SqlId) -> Option<ast::Expr> {
     (print::text(query).strip_prefix("SELECT ") == Some(&print::text(e))).then(|| e.clone())
 }
 
-impl Binder<'_> {
-    /// Inlines the `BEFORE` row triggers of an `UPDATE` and returns the resulting assignments. Returns `None` if there are
-    /// no such triggers, or if they must be interpreted. `assigned` is as for [`Binder::triggers`].
-    pub(super) fn inline_triggers(
-        &mut self,
-        scan: &Scan,
-        assignments: &[(usize, Expr)],
-        assigned: &[usize],
-    ) -> Option<Vec<(usize, Expr)>> {
-        let table = &scan.collection;
-        let is_before = |t: &&Trigger| {
-            t.timing == Timing::Before && t.is_per_row && is_fired(t, Event::Update, assigned)
-        };
-        let mut triggers = table
-            .triggers
-            .iter()
-            .map(|trigger| &**trigger)
-            .filter(is_before)
-            .peekable();
-        triggers.peek()?;
-        let mut row = Row {
-            scan,
-            new: vec![None; table.columns.len()],
-        };
-        for (at, value) in assignments {
-            row.new[*at] = Some(value.clone());
-        }
-        for trigger in triggers {
-            // A binder of its own, because a failure here is none of the statement.
-            let mut binder = Binder::new(self.context, &[]);
-            binder.inline_trigger(table, trigger, &mut row)?;
-            if binder.statement.reads_catalog || !binder.statement.parameters.types.is_empty() {
-                return None;
-            }
-            self.statement
-                .rows
-                .pins
-                .append(&mut binder.statement.rows.pins);
-        }
-        let changed = row.new.into_iter().enumerate();
-        Some(
-            changed
-                .filter_map(|(at, value)| Some((at, value?)))
-                .collect(),
-        )
+/// Inlines the `BEFORE` row triggers of an `UPDATE` and returns the resulting assignments. Returns `None` if there are
+/// no such triggers, or if they must be interpreted. `assigned` is as for [`super::trigger::triggers`].
+pub(super) fn as_assignments(
+    binder: &mut Binder<'_>,
+    scan: &Scan,
+    assignments: &[(usize, Expr)],
+    assigned: &[usize],
+) -> Option<Vec<(usize, Expr)>> {
+    let table = &scan.collection;
+    let is_before = |t: &&Trigger| {
+        t.timing == Timing::Before && t.is_per_row && is_fired(t, Event::Update, assigned)
+    };
+    let mut triggers = table
+        .triggers
+        .iter()
+        .map(|trigger| &**trigger)
+        .filter(is_before)
+        .peekable();
+    triggers.peek()?;
+    let mut row = Row {
+        scan,
+        new: vec![None; table.columns.len()],
+    };
+    for (at, value) in assignments {
+        row.new[*at] = Some(value.clone());
     }
-
-    fn inline_trigger(
-        &mut self,
-        table: &Collection,
-        trigger: &Trigger,
-        row: &mut Row<'_>,
-    ) -> Option<()> {
-        let routine = self.trigger_function(trigger).ok()?;
-        let attributes = &routine.attributes;
-        if routine.language != Language::PlPgSql
-            || attributes.is_security_definer
-            || !attributes.settings.is_empty()
-        {
+    for trigger in triggers {
+        // A binder of its own, because a failure here is none of the statement.
+        let mut inner = Binder::new(binder.context, &[]);
+        inline_trigger(&mut inner, table, trigger, &mut row)?;
+        if inner.statement.reads_catalog || !inner.statement.parameters.types.is_empty() {
             return None;
         }
-        // Its only other variable is FOUND.
-        let body = plpgsql::body(&routine)
-            .ok()
-            .filter(|body| body.variables.len() == TRIGGER_VARIABLES.len() + 1)?;
-        let mut start = Vec::new();
-        if let Some(text) = &trigger.condition {
-            let (versions, condition) = self.when(table, &parse::expression(text).ok()?).ok()?;
-            start.push(guarded(
-                &[],
-                row.substituted(&versions, condition)
-                    .filter(is_repeatable)?,
-            ));
-        }
-        let (versions, scope) = self.versions(table).ok()?;
-        self.levels.scopes.push(scope);
-        let mut paths = Paths(vec![None; body.steps.len()]);
-        *paths.0.first_mut()? = Some(start);
-        for (at, step) in body.steps.iter().enumerate() {
-            let Some(reached) = paths.0[at].take() else {
-                continue;
-            };
-            match &step.action {
-                Action::Assign(target, id) if target.slot == NEW => {
-                    let [Access::Field(name)] = &target.path[..] else {
-                        return None;
-                    };
-                    let (column, value) = (table.column(name)?, self.step_expression(&body, *id)?);
-                    let value = self.assigned(table, column, value).ok()?;
-                    row.assign(column, row.substituted(&versions, value)?, &reached)?;
-                    paths.add(at, at + 1, reached)?;
-                }
-                Action::JumpUnless { condition, to } => {
-                    let condition = self.step_expression(&body, *condition)?;
-                    let condition = Some(condition)
-                        .filter(|e| crate::bind::type_of(e) == Some(DataType::Bool))?;
-                    let holds = guarded(
-                        &reached,
-                        row.substituted(&versions, condition)
-                            .filter(is_repeatable)?,
-                    );
-                    paths.add(
-                        at,
-                        *to,
-                        reached
-                            .into_iter()
-                            .chain([holds.clone().negate()])
-                            .collect(),
-                    )?;
-                    paths.add(at, at + 1, vec![holds])?;
-                }
-                Action::Jump { to, .. } => paths.add(at, *to, reached)?,
-                Action::Return(Some(Operand::Variable(NEW))) => {}
-                _ => return None,
-            }
-        }
-        Some(())
+        binder
+            .statement
+            .rows
+            .pins
+            .append(&mut inner.statement.rows.pins);
     }
+    let changed = row.new.into_iter().enumerate();
+    Some(
+        changed
+            .filter_map(|(at, value)| Some((at, value?)))
+            .collect(),
+    )
+}
 
-    /// An expression of a body, if it needs nothing but the two rows.
-    fn step_expression(&mut self, body: &Body, id: SqlId) -> Option<Expr> {
-        let bound = self.expr(&expression(body, id)?).ok()?;
-        let counts_triggers = |e: &Expr| matches!(e, Expr::Call { function, .. } if function.name == "pg_trigger_depth");
-        let is_plain = !bound.has_subquery() && !bound.calls_routine() && !bound.has_effects();
-        (is_plain && !bound.any(counts_triggers)).then_some(bound)
+fn inline_trigger(
+    binder: &mut Binder<'_>,
+    table: &Collection,
+    trigger: &Trigger,
+    row: &mut Row<'_>,
+) -> Option<()> {
+    let routine = trigger::trigger_function(binder.context, trigger).ok()?;
+    let attributes = &routine.attributes;
+    if routine.language != Language::PlPgSql
+        || attributes.is_security_definer
+        || !attributes.settings.is_empty()
+    {
+        return None;
     }
+    // Its only other variable is FOUND.
+    let body = plpgsql::body(&routine)
+        .ok()
+        .filter(|body| body.variables.len() == TRIGGER_VARIABLES.len() + 1)?;
+    let mut start = Vec::new();
+    if let Some(text) = &trigger.condition {
+        let (versions, condition) =
+            trigger::when(binder, table, &parse::expression(text).ok()?).ok()?;
+        start.push(guarded(
+            &[],
+            row.substituted(&versions, condition)
+                .filter(is_repeatable)?,
+        ));
+    }
+    let (versions, scope) = trigger::versions(&mut binder.statement, table).ok()?;
+    binder.levels.scopes.push(scope);
+    let mut paths = Paths(vec![None; body.steps.len()]);
+    *paths.0.first_mut()? = Some(start);
+    for (at, step) in body.steps.iter().enumerate() {
+        let Some(reached) = paths.0[at].take() else {
+            continue;
+        };
+        match &step.action {
+            Action::Assign(target, id) if target.slot == NEW => {
+                let [Access::Field(name)] = &target.path[..] else {
+                    return None;
+                };
+                let (column, value) = (table.column(name)?, step_expression(binder, &body, *id)?);
+                let value = binder.assigned(table, column, value).ok()?;
+                row.assign(column, row.substituted(&versions, value)?, &reached)?;
+                paths.add(at, at + 1, reached)?;
+            }
+            Action::JumpUnless { condition, to } => {
+                let condition = step_expression(binder, &body, *condition)?;
+                let condition =
+                    Some(condition).filter(|e| crate::bind::type_of(e) == Some(DataType::Bool))?;
+                let holds = guarded(
+                    &reached,
+                    row.substituted(&versions, condition)
+                        .filter(is_repeatable)?,
+                );
+                paths.add(
+                    at,
+                    *to,
+                    reached
+                        .into_iter()
+                        .chain([holds.clone().negate()])
+                        .collect(),
+                )?;
+                paths.add(at, at + 1, vec![holds])?;
+            }
+            Action::Jump { to, .. } => paths.add(at, *to, reached)?,
+            Action::Return(Some(Operand::Variable(NEW))) => {}
+            _ => return None,
+        }
+    }
+    Some(())
+}
+
+/// An expression of a body, if it needs nothing but the two rows.
+fn step_expression(binder: &mut Binder<'_>, body: &Body, id: SqlId) -> Option<Expr> {
+    let bound = binder.expr(&expression(body, id)?).ok()?;
+    let counts_triggers =
+        |e: &Expr| matches!(e, Expr::Call { function, .. } if function.name == "pg_trigger_depth");
+    let is_plain = !bound.has_subquery() && !bound.calls_routine() && !bound.has_effects();
+    (is_plain && !bound.any(counts_triggers)).then_some(bound)
 }

@@ -18,11 +18,11 @@ use sqlparser::ast;
 
 use super::target::Target;
 use super::{
-    BoundWrite, NEW_VALUES, OLD_VALUES, Query, WriteKind, WriteTemplate, check_width,
+    BoundWrite, NEW_VALUES, OLD_VALUES, Query, WriteKind, WriteTemplate, check_width, trigger,
     with_generated,
 };
-use crate::bind::Binder;
 use crate::bind::name::{NamedRelation, Scope};
+use crate::bind::{Binder, define, policy, sequence};
 
 /// What a clause does to a row.
 enum Action {
@@ -44,7 +44,7 @@ impl Binder<'_> {
         self.statement.overriding = None;
         let Target { scan, relation, .. } = self.target_factor(&merge.table, Command::Merge)?;
         scan.collection.refuse_partitioned("MERGE")?;
-        if self.is_guarded(&scan.collection) {
+        if policy::is_guarded(self, &scan.collection) {
             return Err(Failure::unsupported("MERGE into a table with row policies"));
         }
         let source = ast::TableWithJoins {
@@ -186,7 +186,7 @@ impl Binder<'_> {
         check_width(row.content.len(), targets.len())?;
         self.may_write(collection, Privilege::Insert, &targets)?;
         let given = row.content.iter().zip(&targets);
-        let given = given.map(|(e, target)| self.inserted_value(e, collection, *target));
+        let given = given.map(|(e, target)| sequence::inserted_value(self, e, collection, *target));
         let given = given.collect::<Result<Vec<_>>>()?;
         Ok(Action::Insert(self.full_row(
             collection,
@@ -206,9 +206,9 @@ impl Binder<'_> {
     ) -> Result<BoundWrite> {
         let collection = scan.collection.clone();
         let mut target = Rel::Scan(scan.clone());
-        let alive = self.alive(&scan)?;
+        let alive = policy::alive(self, &scan)?;
         if !alive.is_empty() {
-            self.guard(&mut target, &scan, &Expr::all(alive));
+            policy::guard(&mut target, &scan, &Expr::all(alive));
         }
         let inserts = clauses.iter().any(|clause| !clause.is_matched);
         let mut joined = Rel::Join {
@@ -318,7 +318,7 @@ impl Binder<'_> {
             _ => Vec::new(),
         });
         let updated: Vec<usize> = updated.collect();
-        let generated = self.generated_of(&collection, &relation)?;
+        let generated = define::generated_of(self, &collection, &relation)?;
         let updated = with_generated(updated, &generated, &scan);
         let events = [
             (Command::Insert, Event::Insert),
@@ -330,7 +330,7 @@ impl Binder<'_> {
             .filter(|(of, _)| commands.contains(of))
             .map(|(_, event)| *event)
             .collect();
-        let triggers = self.triggers(&collection, &events, &updated, false)?;
+        let triggers = trigger::triggers(self, &collection, &events, &updated, false)?;
         let mut watched: std::sync::Arc<[usize]> = [].into();
         for command in [Command::Insert, Command::Update, Command::Delete] {
             if commands.contains(&command) && watched.is_empty() {
@@ -363,7 +363,7 @@ impl Binder<'_> {
                 expressions: shown,
             },
         };
-        let checks = self.checks_of(&collection, &relation)?;
+        let checks = define::checks_of(self, &collection, &relation)?;
         let template = WriteTemplate {
             portion: None,
             partitions: None,

@@ -16,241 +16,242 @@ use super::is_default;
 use crate::bind::expression::number;
 use crate::bind::name::fold_case;
 use crate::bind::record::call;
-use crate::bind::{Binder, type_of};
+use crate::bind::{Binder, document, sequence, type_of};
 
 /// Positions of columns, and rows with a value for each of them.
 type InsertedRows = (Vec<usize>, Vec<Vec<Expr>>);
 
-impl Binder<'_> {
-    /// Binds an assignment to an array element or a row field. Returns the column's position and its whole new value, or
-    /// `None` if the target is neither. `earlier` holds the preceding assignments of this kind.
-    pub(super) fn assign_part(
-        &mut self,
-        scan: &Scan,
-        (name, value): (&ast::ObjectName, &ast::Expr),
-        earlier: &mut Vec<(usize, Expr)>,
-    ) -> Result<Option<(usize, Expr)>> {
-        let collection = &*scan.collection;
-        let [ast::ObjectNamePart::Identifier(first), steps @ ..] = &name.0[..] else {
-            return Ok(None);
-        };
-        let column = fold_case(first);
-        let Some(target) = collection.column(&column).filter(|_| !steps.is_empty()) else {
-            return Ok(None);
-        };
-        let is_json = collection.columns[target].data_type == DataType::Jsonb;
-        if is_json && collection.document().is_some() {
-            return Ok(None);
-        }
+/// Binds an assignment to an array element or a row field. Returns the column's position and its whole new value, or
+/// `None` if the target is neither. `earlier` holds the preceding assignments of this kind.
+pub(super) fn assign(
+    binder: &mut Binder<'_>,
+    scan: &Scan,
+    (name, value): (&ast::ObjectName, &ast::Expr),
+    earlier: &mut Vec<(usize, Expr)>,
+) -> Result<Option<(usize, Expr)>> {
+    let collection = &*scan.collection;
+    let [ast::ObjectNamePart::Identifier(first), steps @ ..] = &name.0[..] else {
+        return Ok(None);
+    };
+    let column = fold_case(first);
+    let Some(target) = collection.column(&column).filter(|_| !steps.is_empty()) else {
+        return Ok(None);
+    };
+    let is_json = collection.columns[target].data_type == DataType::Jsonb;
+    if is_json && collection.document().is_some() {
+        return Ok(None);
+    }
 
-        self.check_updatable(value, collection, target)?;
-        let whole = match earlier.iter().position(|(known, _)| *known == target) {
-            Some(at) => earlier.remove(at).1,
-            None => {
-                self.statement.permissions.names(scan.columns[target]);
-                Expr::column(scan.columns[target], collection.columns[target].data_type)
-            }
-        };
-        if is_json {
-            return Ok(Some((
-                target,
-                self.with_json_part(whole, steps, value, &column)?,
-            )));
+    sequence::check_updatable(value, collection, target)?;
+    let whole = match earlier.iter().position(|(known, _)| *known == target) {
+        Some(at) => earlier.remove(at).1,
+        None => {
+            binder.statement.permissions.names(scan.columns[target]);
+            Expr::column(scan.columns[target], collection.columns[target].data_type)
         }
-        Ok(Some((
+    };
+    if is_json {
+        return Ok(Some((
             target,
-            self.with_part(whole, &column, steps, value)?,
-        )))
+            with_json_part(binder, whole, steps, value, &column)?,
+        )));
     }
+    Ok(Some((
+        target,
+        with_part(binder, whole, &column, steps, value)?,
+    )))
+}
 
-    /// Binds the rows of an `INSERT` whose column list names array elements or row fields, combining them into one value
-    /// per column. Returns `None` if the list has only whole columns.
-    pub(super) fn inserted_parts(
-        &mut self,
-        names: &[ast::ObjectName],
-        source: Option<&ast::Query>,
-        collection: &Collection,
-    ) -> Result<Option<InsertedRows>> {
-        let target =
-            |name: &ast::ObjectName| collection.column(&fold_case(name.0.first()?.as_ident()?));
-        if !names
+/// Binds the rows of an `INSERT` whose column list names array elements or row fields, combining them into one value
+/// per column. Returns `None` if the list has only whole columns.
+pub(super) fn inserted_parts(
+    binder: &mut Binder<'_>,
+    names: &[ast::ObjectName],
+    source: Option<&ast::Query>,
+    collection: &Collection,
+) -> Result<Option<InsertedRows>> {
+    let target =
+        |name: &ast::ObjectName| collection.column(&fold_case(name.0.first()?.as_ident()?));
+    if !names
+        .iter()
+        .any(|name| name.0.len() > 1 && target(name).is_some())
+    {
+        return Ok(None);
+    }
+    let is_plain = |query: &&ast::Query| {
+        query.with.is_none()
+            && query.order_by.is_none()
+            && query.limit_clause.is_none()
+            && query.fetch.is_none()
+    };
+    let (Some(ast::SetExpr::Values(values)), None) = (
+        source.filter(is_plain).map(|query| &*query.body),
+        collection.document(),
+    ) else {
+        return Err(Failure::unsupported(
+            "a field or an element in the columns of an INSERT without VALUES",
+        ));
+    };
+    let (mut targets, mut places) = (Vec::new(), Vec::new());
+    for (at, name) in names.iter().enumerate() {
+        let column = name.0[0].as_ident().map(fold_case).unwrap_or_default();
+        let own = binder.target_column(collection, &column)?;
+        let first = names[..at]
             .iter()
-            .any(|name| name.0.len() > 1 && target(name).is_some())
-        {
-            return Ok(None);
-        }
-        let is_plain = |query: &&ast::Query| {
-            query.with.is_none()
-                && query.order_by.is_none()
-                && query.limit_clause.is_none()
-                && query.fetch.is_none()
-        };
-        let (Some(ast::SetExpr::Values(values)), None) = (
-            source.filter(is_plain).map(|query| &*query.body),
-            collection.document(),
-        ) else {
-            return Err(Failure::unsupported(
-                "a field or an element in the columns of an INSERT without VALUES",
-            ));
-        };
-        let (mut targets, mut places) = (Vec::new(), Vec::new());
-        for (at, name) in names.iter().enumerate() {
-            let column = name.0[0].as_ident().map(fold_case).unwrap_or_default();
-            let own = self.target_column(collection, &column)?;
-            let first = names[..at]
-                .iter()
-                .position(|earlier| target(earlier) == Some(own));
-            if first.is_some_and(|first| names[first].0.len() == 1 || name.0.len() == 1) {
-                return Err(Failure::new(
-                    SqlState::DuplicateColumn,
-                    format!("column \"{column}\" specified more than once"),
-                ));
-            }
-            places.push(first.map_or(targets.len(), |first| places[first]));
-            targets.extend(first.is_none().then_some(own));
-        }
-        let mut rows = Vec::new();
-        for written in &values.rows {
-            if written.content.len() != names.len() {
-                return Err(Failure::new(
-                    SqlState::SyntaxError,
-                    "INSERT must have as many expressions as target columns",
-                ));
-            }
-            let null = |at: &usize| {
-                Expr::Constant(Value::Null, collection.columns[*at].data_type.unrounded())
-            };
-            let mut row: Vec<Expr> = targets.iter().map(null).collect();
-            for ((name, value), place) in names.iter().zip(&written.content).zip(&places) {
-                let column = targets[*place];
-                row[*place] = match &name.0[1..] {
-                    [] => self.inserted_value(value, collection, column)?,
-                    steps => self.with_part(
-                        row[*place].clone(),
-                        &collection.columns[column].name,
-                        steps,
-                        value,
-                    )?,
-                };
-            }
-            rows.push(row);
-        }
-        Ok(Some((targets, rows)))
-    }
-
-    /// The value of a column in which the part that `steps` name is `value`.
-    fn with_part(
-        &mut self,
-        whole: Expr,
-        column: &str,
-        mut steps: &[ast::ObjectNamePart],
-        value: &ast::Expr,
-    ) -> Result<Expr> {
-        if is_default(value) {
-            return Err(Failure::unsupported(
-                "setting an element or a field to DEFAULT",
+            .position(|earlier| target(earlier) == Some(own));
+        if first.is_some_and(|first| names[first].0.len() == 1 || name.0.len() == 1) {
+            return Err(Failure::new(
+                SqlState::DuplicateColumn,
+                format!("column \"{column}\" specified more than once"),
             ));
         }
-        let (returns, mut of) = (whole.data_type(), whole.data_type());
-        let mut arguments = vec![whole, Expr::bool(true)];
-        while let [step, ..] = steps {
-            let subscripts = steps.iter().take_while(|step| is_subscript(step)).count();
-            let (position, used);
-            ((position, of), used) = match of {
-                DataType::Array(_) if subscripts > 0 => {
-                    (self.subscripts_of(of, &steps[..subscripts])?, subscripts)
-                }
-                _ => (field_of(of, step, column)?, 1),
-            };
-            arguments.push(position);
-            steps = &steps[used..];
-        }
-        let value = self.expr(value)?;
-        if let Some(from) =
-            type_of(&value).filter(|from| !casts_on_assignment(*from, of) && !self.is_field(&value))
-        {
-            let (of, from) = (of.plain_name(), from.plain_name());
-            let message = format!(
-                "a part of column \"{column}\" is of type {of} but expression is of type {from}"
-            );
-            return Err(Failure::new(SqlState::DatatypeMismatch, message)
-                .with_hint("You will need to rewrite or cast the expression."));
-        }
-        arguments[1] = self.coerce(value, of)?;
-        Ok(call(&WITH_PART, arguments, returns))
+        places.push(first.map_or(targets.len(), |first| places[first]));
+        targets.extend(first.is_none().then_some(own));
     }
+    let mut rows = Vec::new();
+    for written in &values.rows {
+        if written.content.len() != names.len() {
+            return Err(Failure::new(
+                SqlState::SyntaxError,
+                "INSERT must have as many expressions as target columns",
+            ));
+        }
+        let null =
+            |at: &usize| Expr::Constant(Value::Null, collection.columns[*at].data_type.unrounded());
+        let mut row: Vec<Expr> = targets.iter().map(null).collect();
+        for ((name, value), place) in names.iter().zip(&written.content).zip(&places) {
+            let column = targets[*place];
+            row[*place] = match &name.0[1..] {
+                [] => sequence::inserted_value(binder, value, collection, column)?,
+                steps => with_part(
+                    binder,
+                    row[*place].clone(),
+                    &collection.columns[column].name,
+                    steps,
+                    value,
+                )?,
+            };
+        }
+        rows.push(row);
+    }
+    Ok(Some((targets, rows)))
+}
 
-    fn with_json_part(
-        &mut self,
-        whole: Expr,
-        steps: &[ast::ObjectNamePart],
-        value: &ast::Expr,
-        column: &str,
-    ) -> Result<Expr> {
-        let mismatch = |message| Err(Failure::new(SqlState::DatatypeMismatch, message));
-        let value = self.expr(value)?;
-        if let Some(from) =
-            type_of(&value).filter(|from| !casts_on_assignment(*from, DataType::Jsonb))
-        {
-            let from = from.plain_name();
+/// The value of a column in which the part that `steps` name is `value`.
+fn with_part(
+    binder: &mut Binder<'_>,
+    whole: Expr,
+    column: &str,
+    mut steps: &[ast::ObjectNamePart],
+    value: &ast::Expr,
+) -> Result<Expr> {
+    if is_default(value) {
+        return Err(Failure::unsupported(
+            "setting an element or a field to DEFAULT",
+        ));
+    }
+    let (returns, mut of) = (whole.data_type(), whole.data_type());
+    let mut arguments = vec![whole, Expr::bool(true)];
+    while let [step, ..] = steps {
+        let subscripts = steps.iter().take_while(|step| is_subscript(step)).count();
+        let (position, used);
+        ((position, of), used) = match of {
+            DataType::Array(_) if subscripts > 0 => {
+                (subscripts_of(binder, of, &steps[..subscripts])?, subscripts)
+            }
+            _ => (field_of(of, step, column)?, 1),
+        };
+        arguments.push(position);
+        steps = &steps[used..];
+    }
+    let value = binder.expr(value)?;
+    if let Some(from) = type_of(&value).filter(|from| {
+        !casts_on_assignment(*from, of) && !document::is_field(&binder.statement, &value)
+    }) {
+        let (of, from) = (of.plain_name(), from.plain_name());
+        let message = format!(
+            "a part of column \"{column}\" is of type {of} but expression is of type {from}"
+        );
+        return Err(Failure::new(SqlState::DatatypeMismatch, message)
+            .with_hint("You will need to rewrite or cast the expression."));
+    }
+    arguments[1] = binder.coerce(value, of)?;
+    Ok(call(&WITH_PART, arguments, returns))
+}
+
+fn with_json_part(
+    binder: &mut Binder<'_>,
+    whole: Expr,
+    steps: &[ast::ObjectNamePart],
+    value: &ast::Expr,
+    column: &str,
+) -> Result<Expr> {
+    let mismatch = |message| Err(Failure::new(SqlState::DatatypeMismatch, message));
+    let value = binder.expr(value)?;
+    if let Some(from) = type_of(&value).filter(|from| !casts_on_assignment(*from, DataType::Jsonb))
+    {
+        let from = from.plain_name();
+        return mismatch(format!(
+            "subscripted assignment to \"{column}\" requires type jsonb but expression is of type {from}"
+        ));
+    }
+    let mut arguments = vec![whole, binder.coerce(value, DataType::Jsonb)?];
+    for step in steps {
+        let subscript = match (
+            subscript_of(step),
+            step.as_ident().map(|name| number(&name.value)),
+        ) {
+            (Some(written), _) => binder.typed(written)?,
+            (_, Some(Ok(constant))) => constant,
+            _ => return field_of(DataType::Jsonb, step, column).map(|(e, _)| e),
+        };
+        let mut fitting = [DataType::Int4, DataType::Text(None)].into_iter();
+        let Some(to) = fitting.find(|to| casts_implicitly(subscript.data_type(), *to)) else {
             return mismatch(format!(
-                "subscripted assignment to \"{column}\" requires type jsonb but expression is of type {from}"
+                "subscript type {} is not supported",
+                subscript.data_type().plain_name()
             ));
-        }
-        let mut arguments = vec![whole, self.coerce(value, DataType::Jsonb)?];
-        for step in steps {
-            let subscript = match (
-                subscript_of(step),
-                step.as_ident().map(|name| number(&name.value)),
-            ) {
-                (Some(written), _) => self.typed(written)?,
-                (_, Some(Ok(constant))) => constant,
-                _ => return field_of(DataType::Jsonb, step, column).map(|(e, _)| e),
-            };
-            let mut fitting = [DataType::Int4, DataType::Text(None)].into_iter();
-            let Some(to) = fitting.find(|to| casts_implicitly(subscript.data_type(), *to)) else {
-                return mismatch(format!(
-                    "subscript type {} is not supported",
-                    subscript.data_type().plain_name()
-                ));
-            };
-            arguments.push(self.coerce(subscript, to)?);
-        }
-        Ok(call(&WITH_JSON_PART, arguments, DataType::Jsonb))
+        };
+        arguments.push(binder.coerce(subscript, to)?);
     }
+    Ok(call(&WITH_JSON_PART, arguments, DataType::Jsonb))
+}
 
-    /// The step of [`WITH_PART`] for the subscripts of an array, and the type of what is there.
-    fn subscripts_of(
-        &mut self,
-        of: DataType,
-        steps: &[ast::ObjectNamePart],
-    ) -> Result<(Expr, DataType)> {
-        Dimension::check_count(steps.len())?;
-        let is_slice = steps.iter().any(|step| slice_of(step).is_some());
-        let mut positions = Vec::new();
-        for step in steps {
-            let Some(bounds) = slice_of(step) else {
-                let at = match subscript_of(step) {
-                    Some(written) => self.expr(written)?,
-                    None => number(step.as_ident().map_or("", |name| &name.value))?,
-                };
-                positions
-                    .extend(is_slice.then_some(Expr::Constant(Value::Int4(1), DataType::Int4)));
-                positions.push(self.position_in_array(at)?);
-                continue;
+/// The step of [`WITH_PART`] for the subscripts of an array, and the type of what is there.
+fn subscripts_of(
+    binder: &mut Binder<'_>,
+    of: DataType,
+    steps: &[ast::ObjectNamePart],
+) -> Result<(Expr, DataType)> {
+    Dimension::check_count(steps.len())?;
+    let is_slice = steps.iter().any(|step| slice_of(step).is_some());
+    let mut positions = Vec::new();
+    for step in steps {
+        let Some(bounds) = slice_of(step) else {
+            let at = match subscript_of(step) {
+                Some(written) => binder.expr(written)?,
+                None => number(step.as_ident().map_or("", |name| &name.value))?,
             };
-            for bound in bounds {
-                positions.push(match bound.map(|written| self.expr(written)).transpose()? {
-                    Some(at) => self.position_in_array(at)?,
+            positions.extend(is_slice.then_some(Expr::Constant(Value::Int4(1), DataType::Int4)));
+            positions.push(binder.position_in_array(at)?);
+            continue;
+        };
+        for bound in bounds {
+            positions.push(
+                match bound.map(|written| binder.expr(written)).transpose()? {
+                    Some(at) => binder.position_in_array(at)?,
                     None => Expr::Constant(Value::Int8(OPEN_BOUND), DataType::Int8),
-                });
-            }
+                },
+            );
         }
-        Ok(match is_slice {
-            true => (self.packed(positions, Element::Int8)?, of),
-            false => (self.packed(positions, Element::Int4)?, of.element_or_self()),
-        })
     }
+    Ok(match is_slice {
+        true => (binder.packed(positions, Element::Int8)?, of),
+        false => (
+            binder.packed(positions, Element::Int4)?,
+            of.element_or_self(),
+        ),
+    })
 }
 
 /// The parser writes a constant subscript like a name.

@@ -27,11 +27,12 @@ use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::trigger::{Event, Timing};
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, Value};
 
-use super::check_query::Conditions;
+use super::check_query::{self, Conditions};
 use super::conflict::{Action, Conflict};
-use super::{WriteKind, WriteTemplate, instantiate, with_generated};
-use crate::bind::Binder;
-use crate::bind::partition::relation_over;
+use super::{WriteKind, WriteTemplate, instantiate, trigger, with_generated};
+use crate::bind::partition::{self, relation_over};
+use crate::bind::state::Statement;
+use crate::bind::{Binder, define};
 
 /// The per-partition writes of one statement on a partitioned table.
 pub(super) struct LeafWrites {
@@ -194,222 +195,241 @@ fn depends_on(level: &Level, columns: &[ColumnId]) -> bool {
             .any(|child| matches!(child, Child::Level(below) if depends_on(below, columns)))
 }
 
-impl Binder<'_> {
-    /// Adds the partition constraint to the checks of a write. For a partitioned table itself the check is always false,
-    /// because only its partitions store rows.
-    pub(super) fn add_partition_constraint(&mut self, write: &mut WriteTemplate) -> Result<()> {
-        let table = &write.collection;
-        let condition = match write.command {
-            Command::Delete => return Ok(()),
-            _ if table.is_partitioned() => Expr::bool(false),
-            _ if table.bound().is_some() => self.partition_constraint(table, &write.columns)?,
-            _ => return Ok(()),
-        };
-        write.checks.push((String::new(), condition));
-        Ok(())
-    }
+/// Adds the partition constraint to the checks of a write. For a partitioned table itself the check is always false,
+/// because only its partitions store rows.
+pub(super) fn add_partition_constraint(
+    binder: &mut Binder<'_>,
+    write: &mut WriteTemplate,
+) -> Result<()> {
+    let table = &write.collection;
+    let condition = match write.command {
+        Command::Delete => return Ok(()),
+        _ if table.is_partitioned() => Expr::bool(false),
+        _ if table.bound().is_some() => partition::constraint(binder, table, &write.columns)?,
+        _ => return Ok(()),
+    };
+    write.checks.push((String::new(), condition));
+    Ok(())
+}
 
-    /// Derives a write for each leaf partition from `of`, the write on the partitioned table. `queried` holds the
-    /// conditions on written rows that must be checked by a query.
-    pub(super) fn leaf_writes(
-        &mut self,
-        of: &WriteTemplate,
-        root: &Scan,
-        queried: &Conditions,
-    ) -> Result<Arc<LeafWrites>> {
-        let tree = root
-            .partitions
-            .clone()
-            .ok_or_else(|| Failure::internal("a table without partitions"))?;
-        let assigned: Vec<ColumnId> = of
-            .kind
-            .assigned()
-            .into_iter()
-            .map(|at| root.columns[at])
-            .collect();
-        let may_move = of.command == Command::Update && depends_on(&tree.root, &assigned);
-        let (mut writes, mut moves) = (Vec::new(), Vec::new());
-        for leaf in &tree.leaves {
-            let columns = self.shared_ids(leaf, &root.columns);
-            let scan = Scan {
-                id: root.id,
-                identity: root.identity,
-                ..self.leaf_scan(&leaf.scan.collection, columns)?
-            };
-            let to = &Destination { root, leaf, scan };
-            let kind = match &of.kind {
-                WriteKind::Rows { conflict, .. } | WriteKind::Query { conflict, .. } => {
-                    WriteKind::Rows {
-                        rows: Vec::new(),
-                        conflict: self.leaf_conflict(conflict, to)?,
-                    }
+/// Derives a write for each leaf partition from `of`, the write on the partitioned table. `queried` holds the
+/// conditions on written rows that must be checked by a query.
+pub(super) fn leaf_writes(
+    binder: &mut Binder<'_>,
+    of: &WriteTemplate,
+    root: &Scan,
+    queried: &Conditions,
+) -> Result<Arc<LeafWrites>> {
+    let tree = root
+        .partitions
+        .clone()
+        .ok_or_else(|| Failure::internal("a table without partitions"))?;
+    let assigned: Vec<ColumnId> = of
+        .kind
+        .assigned()
+        .into_iter()
+        .map(|at| root.columns[at])
+        .collect();
+    let may_move = of.command == Command::Update && depends_on(&tree.root, &assigned);
+    let (mut writes, mut moves) = (Vec::new(), Vec::new());
+    for leaf in &tree.leaves {
+        let columns = shared_ids(&mut binder.statement, leaf, &root.columns);
+        let scan = Scan {
+            id: root.id,
+            identity: root.identity,
+            ..partition::leaf_scan(binder, &leaf.scan.collection, columns)?
+        };
+        let to = &Destination { root, leaf, scan };
+        let kind = match &of.kind {
+            WriteKind::Rows { conflict, .. } | WriteKind::Query { conflict, .. } => {
+                WriteKind::Rows {
+                    rows: Vec::new(),
+                    conflict: leaf_conflict(&mut binder.statement, conflict, to)?,
                 }
-                change => to.change(change)?,
-            };
-            let mut write = self.leaf_write(of, to, (of.command, kind), queried.clone())?;
-            if may_move {
-                moves.push(self.leaf_moves(of, to, &mut write, queried)?);
             }
-            writes.push(write);
+            change => to.change(change)?,
+        };
+        let mut write = leaf_write(binder, of, to, (of.command, kind), queried.clone())?;
+        if may_move {
+            moves.push(leaf_moves(binder, of, to, &mut write, queried)?);
         }
-        Ok(Arc::new(LeafWrites {
-            scan: root.clone(),
-            tree,
-            writes,
-            moves,
-        }))
+        writes.push(write);
     }
+    Ok(Arc::new(LeafWrites {
+        scan: root.clone(),
+        tree,
+        writes,
+        moves,
+    }))
+}
 
-    /// An id for each column of a leaf: the one in `of_root` where the root has that column.
-    fn shared_ids(&mut self, leaf: &Leaf, of_root: &[ColumnId]) -> Vec<ColumnId> {
-        let mut ids: Vec<ColumnId> = leaf.scan.columns.iter().map(|_| self.column_id()).collect();
-        for (at, id) in leaf.positions.iter().zip(of_root) {
-            at.iter().for_each(|at| ids[*at] = *id);
-        }
-        ids
+/// An id for each column of a leaf: the one in `of_root` where the root has that column.
+fn shared_ids(statement: &mut Statement, leaf: &Leaf, of_root: &[ColumnId]) -> Vec<ColumnId> {
+    let mut ids: Vec<ColumnId> = leaf
+        .scan
+        .columns
+        .iter()
+        .map(|_| statement.column_id())
+        .collect();
+    for (at, id) in leaf.positions.iter().zip(of_root) {
+        at.iter().for_each(|at| ids[*at] = *id);
     }
+    ids
+}
 
-    fn leaf_write(
-        &mut self,
-        of: &WriteTemplate,
-        to: &Destination<'_>,
-        (command, kind): (Command, WriteKind),
-        queried: Conditions,
-    ) -> Result<WriteTemplate> {
-        let (scan, table) = (&to.scan, &to.scan.collection);
-        let relation = relation_over(table, &scan.columns)?;
-        let (generated, checks) = match command {
-            Command::Delete => (Vec::new(), Vec::new()),
-            _ => (
-                self.generated_of(table, &relation)?,
-                self.checks_of(table, &relation)?,
-            ),
-        };
-        let assigned = with_generated(kind.assigned(), &generated, scan);
-        let events: &[Event] = match command {
-            Command::Delete => &[Event::Delete],
-            Command::Update => &[Event::Update],
-            _ if assigned.is_empty() => &[Event::Insert],
-            _ => &[Event::Insert, Event::Update],
-        };
-        // Statement triggers fire only for the table that the statement names.
-        let triggers = self
-            .triggers(table, events, &assigned, false)?
-            .map(Arc::unwrap_or_clone);
-        let triggers = triggers.and_then(|mut own| {
-            own.all.retain(|trigger| trigger.definition.is_per_row);
-            (!own.all.is_empty()).then(|| Arc::new(own))
-        });
-        let mut write = WriteTemplate {
-            portion: None,
-            command,
-            collection: table.clone(),
-            returning: of
-                .returning
-                .as_deref()
-                .map(|own| to.returning(own))
-                .transpose()?,
-            generated,
-            checks,
-            policies: of.policies.clone(),
-            check_queries: self.check_queries(scan, queried)?,
-            columns: scan.columns.clone(),
-            watched: self.watched(table, assigned, command, triggers.as_deref()),
-            triggers,
-            kind,
-            partitions: None,
-        };
-        self.add_partition_constraint(&mut write)?;
-        Ok(write)
+fn leaf_write(
+    binder: &mut Binder<'_>,
+    of: &WriteTemplate,
+    to: &Destination<'_>,
+    (command, kind): (Command, WriteKind),
+    queried: Conditions,
+) -> Result<WriteTemplate> {
+    let (scan, table) = (&to.scan, &to.scan.collection);
+    let relation = relation_over(table, &scan.columns)?;
+    let (generated, checks) = match command {
+        Command::Delete => (Vec::new(), Vec::new()),
+        _ => (
+            define::generated_of(binder, table, &relation)?,
+            define::checks_of(binder, table, &relation)?,
+        ),
+    };
+    let assigned = with_generated(kind.assigned(), &generated, scan);
+    let events: &[Event] = match command {
+        Command::Delete => &[Event::Delete],
+        Command::Update => &[Event::Update],
+        _ if assigned.is_empty() => &[Event::Insert],
+        _ => &[Event::Insert, Event::Update],
+    };
+    // Statement triggers fire only for the table that the statement names.
+    let triggers =
+        trigger::triggers(binder, table, events, &assigned, false)?.map(Arc::unwrap_or_clone);
+    let triggers = triggers.and_then(|mut own| {
+        own.all.retain(|trigger| trigger.definition.is_per_row);
+        (!own.all.is_empty()).then(|| Arc::new(own))
+    });
+    let mut write = WriteTemplate {
+        portion: None,
+        command,
+        collection: table.clone(),
+        returning: of
+            .returning
+            .as_deref()
+            .map(|own| to.returning(own))
+            .transpose()?,
+        generated,
+        checks,
+        policies: of.policies.clone(),
+        check_queries: check_query::check_queries(&mut binder.statement, scan, queried)?,
+        columns: scan.columns.clone(),
+        watched: binder.watched(table, assigned, command, triggers.as_deref()),
+        triggers,
+        kind,
+        partitions: None,
+    };
+    add_partition_constraint(binder, &mut write)?;
+    Ok(write)
+}
+
+/// The deletion of rows that leave a leaf, and the insertion of those that come to it.
+fn leaf_moves(
+    binder: &mut Binder<'_>,
+    of: &WriteTemplate,
+    to: &Destination<'_>,
+    update: &mut WriteTemplate,
+    queried: &Conditions,
+) -> Result<[WriteTemplate; 2]> {
+    let mut kind = to.change(&of.kind)?;
+    if let WriteKind::Change { assignments, .. } = &mut kind {
+        *assignments = None;
     }
+    let mut deletion = leaf_write(
+        binder,
+        of,
+        to,
+        (Command::Delete, kind),
+        Conditions::default(),
+    )?;
+    deletion.returning = None;
+    // Both get the same rows. Of two lists of watched columns, the longer one has the other's.
+    let watched = std::cmp::max_by_key(&update.watched, &deletion.watched, |own| own.len()).clone();
+    (update.watched, deletion.watched) = (watched.clone(), watched);
+    let kind = WriteKind::Rows {
+        rows: Vec::new(),
+        conflict: Conflict::none(),
+    };
+    Ok([
+        deletion,
+        leaf_write(
+            binder,
+            of,
+            to,
+            (Command::Insert, kind),
+            queried.of_moved_rows(),
+        )?,
+    ])
+}
 
-    /// The deletion of rows that leave a leaf, and the insertion of those that come to it.
-    fn leaf_moves(
-        &mut self,
-        of: &WriteTemplate,
-        to: &Destination<'_>,
-        update: &mut WriteTemplate,
-        queried: &Conditions,
-    ) -> Result<[WriteTemplate; 2]> {
-        let mut kind = to.change(&of.kind)?;
-        if let WriteKind::Change { assignments, .. } = &mut kind {
-            *assignments = None;
-        }
-        let mut deletion =
-            self.leaf_write(of, to, (Command::Delete, kind), Conditions::default())?;
-        deletion.returning = None;
-        // Both get the same rows. Of two lists of watched columns, the longer one has the other's.
-        let watched =
-            std::cmp::max_by_key(&update.watched, &deletion.watched, |own| own.len()).clone();
-        (update.watched, deletion.watched) = (watched.clone(), watched);
-        let kind = WriteKind::Rows {
-            rows: Vec::new(),
-            conflict: Conflict::none(),
-        };
-        Ok([
-            deletion,
-            self.leaf_write(of, to, (Command::Insert, kind), queried.of_moved_rows())?,
-        ])
-    }
-
-    fn leaf_conflict(&mut self, of_root: &Conflict, to: &Destination<'_>) -> Result<Conflict> {
-        let (mut own, table) = (of_root.clone(), &to.scan.collection);
-        let missing = || {
-            Failure::unsupported(format!(
-                "ON CONFLICT while partition \"{}\" lacks the constraint",
-                table.name
-            ))
-        };
-        if !own.has_target {
-            if to
-                .scan
-                .indexes
-                .iter()
-                .any(|index| index.properties.exclusion.is_some())
-            {
-                return Err(Failure::unsupported(
-                    "ON CONFLICT for an exclusion constraint or a deferrable constraint",
-                ));
-            }
-            own.indexes = to
-                .scan
-                .indexes
-                .iter()
-                .filter(|index| index.unique.is_some())
-                .cloned()
-                .collect();
-        } else if !matches!(own.action, Action::Fail) {
-            if own.by_key && !has_same_key(&to.root.collection, table) {
-                return Err(missing());
-            }
-            let same = of_root.indexes.iter().map(|wanted| {
-                let at = to
-                    .root
-                    .indexes
-                    .iter()
-                    .position(|index| index.id == wanted.id);
-                at.and_then(|at| to.leaf.indexes[at].clone())
-                    .ok_or_else(missing)
-            });
-            own.indexes = same.collect::<Result<_>>()?;
-        }
-        if let Action::Update {
-            assignments,
-            columns,
-            ..
-        } = &mut own.action
+fn leaf_conflict(
+    statement: &mut Statement,
+    of_root: &Conflict,
+    to: &Destination<'_>,
+) -> Result<Conflict> {
+    let (mut own, table) = (of_root.clone(), &to.scan.collection);
+    let missing = || {
+        Failure::unsupported(format!(
+            "ON CONFLICT while partition \"{}\" lacks the constraint",
+            table.name
+        ))
+    };
+    if !own.has_target {
+        if to
+            .scan
+            .indexes
+            .iter()
+            .any(|index| index.properties.exclusion.is_some())
         {
-            *assignments = to.assignments(assignments)?;
-            if assignments.iter().any(|(at, _)| table.is_key(*at)) {
-                return Err(Failure::unsupported(
-                    "changing the primary key in ON CONFLICT DO UPDATE",
-                ));
-            }
-            let proposed = self.shared_ids(to.leaf, &columns[to.root.columns.len()..]);
-            *columns = [&to.scan.columns[..], &proposed].concat();
+            return Err(Failure::unsupported(
+                "ON CONFLICT for an exclusion constraint or a deferrable constraint",
+            ));
         }
-        Ok(own)
+        own.indexes = to
+            .scan
+            .indexes
+            .iter()
+            .filter(|index| index.unique.is_some())
+            .cloned()
+            .collect();
+    } else if !matches!(own.action, Action::Fail) {
+        if own.by_key && !has_same_key(&to.root.collection, table) {
+            return Err(missing());
+        }
+        let same = of_root.indexes.iter().map(|wanted| {
+            let at = to
+                .root
+                .indexes
+                .iter()
+                .position(|index| index.id == wanted.id);
+            at.and_then(|at| to.leaf.indexes[at].clone())
+                .ok_or_else(missing)
+        });
+        own.indexes = same.collect::<Result<_>>()?;
     }
+    if let Action::Update {
+        assignments,
+        columns,
+        ..
+    } = &mut own.action
+    {
+        *assignments = to.assignments(assignments)?;
+        if assignments.iter().any(|(at, _)| table.is_key(*at)) {
+            return Err(Failure::unsupported(
+                "changing the primary key in ON CONFLICT DO UPDATE",
+            ));
+        }
+        let proposed = shared_ids(statement, to.leaf, &columns[to.root.columns.len()..]);
+        *columns = [&to.scan.columns[..], &proposed].concat();
+    }
+    Ok(own)
 }
 
 fn write_of(plan: Plan) -> Result<WritePlan> {

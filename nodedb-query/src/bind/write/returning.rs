@@ -10,8 +10,8 @@ use nodedb_planner::plan::{Projection, Returning};
 use nodedb_types::{DataType, Failure, Result};
 use sqlparser::ast;
 
-use crate::bind::Binder;
 use crate::bind::name::Scope;
+use crate::bind::{Binder, registry};
 
 impl Binder<'_> {
     #[allow(clippy::type_complexity)]
@@ -35,7 +35,7 @@ impl Binder<'_> {
         let has_calls = list.iter().any(|(_, e)| e.calls_routine());
         let mut read = Vec::new();
         for (name, e) in list {
-            let e = self.as_name(e)?;
+            let e = registry::as_name(self, e)?;
             let new = e
                 .columns()
                 .into_iter()

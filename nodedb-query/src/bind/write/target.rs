@@ -20,12 +20,12 @@ use nodedb_types::view::CheckOption;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
 
-use crate::bind::Binder;
 use crate::bind::aggregate::Grouping;
 use crate::bind::from::named;
 use crate::bind::history::not_versioned;
 use crate::bind::name::{NamedColumn, NamedRelation, Scope, fold_case};
 use crate::bind::permit::Relation;
+use crate::bind::{Binder, define, partition, policy, resolve, variable, view};
 use crate::context::BindContext;
 
 const NO_SINGLE_TABLE: &str = "that do not select from a single table or view";
@@ -269,7 +269,7 @@ impl Binder<'_> {
             let failure = Failure::new(SqlState::InsufficientPrivilege, message);
             return Err(self.at(failure, span));
         }
-        if schema.is_none() && self.is_transition_table(&table) {
+        if schema.is_none() && variable::is_transition_table(&self.statement, &table) {
             let message =
                 format!("relation \"{table}\" cannot be the target of a modifying statement");
             return Err(Failure::new(SqlState::FeatureNotSupported, message));
@@ -297,7 +297,7 @@ impl Binder<'_> {
         }
         let target = self.named_target(&found, command, is_only)?;
         let mut target = target.ok_or_else(|| self.at(self.no_table(name, &table), span))?;
-        self.note_relation((name, None), &found, &mut target.relation)?;
+        resolve::note_relation(self, (name, None), &found, &mut target.relation)?;
         if let Some(alias) = alias {
             (target.relation.name, target.relation.schema) = (alias, None);
         }
@@ -311,7 +311,7 @@ impl Binder<'_> {
         let history = table.history().filter(|_| !of.is_view());
         let history = Arc::new(history.ok_or_else(|| not_versioned(&of.relation.name))?);
         self.may_write(table, Privilege::Truncate, &[])?;
-        let (scan, mut relation) = self.scan_of(&history)?;
+        let (scan, mut relation) = define::scan_of(self, &history)?;
         (relation.name, relation.schema) = (of.relation.name.clone(), of.relation.schema.clone());
         self.reads(Relation::Table(table.clone()), &scan.columns, true);
         Ok(Target {
@@ -343,7 +343,7 @@ impl Binder<'_> {
                 }
                 _ => self.view_target(&view, command)?,
             };
-            let width = self.width_in_view(name, view.columns.len());
+            let width = view::width_in_view(&mut self.source, name, view.columns.len());
             target.relation.columns.truncate(width);
             return Ok(Some(target));
         }
@@ -352,17 +352,17 @@ impl Binder<'_> {
         };
         // Its constraints also name columns that are younger than the view.
         let view = self.source.view.take();
-        let scanned = self.scan_of(&collection);
+        let scanned = define::scan_of(self, &collection);
         self.source.view = view;
         let (mut scan, mut table) = scanned?;
-        self.add_partitions(&mut scan, &mut table, is_only)?;
+        partition::add_partitions(self, &mut scan, &mut table, is_only)?;
         let mut relation = table.clone();
         if self.source.view.is_some() {
-            let width = self.width_in_view(name, scan.columns.len());
+            let width = view::width_in_view(&mut self.source, name, scan.columns.len());
             let is_known = |column: &NamedColumn| scan.position(column.id) < Some(width);
             relation.columns.retain(is_known);
         }
-        self.statement.permissions.notes_names |= self.is_guarded(&collection);
+        self.statement.permissions.notes_names |= policy::is_guarded(self, &collection);
         self.reads(Relation::Table(collection), &scan.columns, true);
         Ok(Some(Target {
             scan,
@@ -381,7 +381,7 @@ impl Binder<'_> {
             self.source.reads.clone(),
         );
         let around = self.source.view.take();
-        let scanned = self.scan_of(&Arc::new(view.as_table()));
+        let scanned = define::scan_of(self, &Arc::new(view.as_table()));
         (
             self.source.view,
             self.statement.schema_versions,
@@ -391,7 +391,7 @@ impl Binder<'_> {
         table.scan = None;
         let mut instead = None;
         if is_read {
-            let (input, shown) = self.view(view, None)?;
+            let (input, shown) = view::bind(self, view, None)?;
             let values = shown
                 .columns
                 .iter()
@@ -433,7 +433,9 @@ impl Binder<'_> {
         self.statement.relation_id()?;
         self.statement.permissions.notes_names = true;
         let query = parse::query(&view.query)?;
-        let definition = self.in_view(view, |binder| binder.definition(view, &query, command))?;
+        let definition = view::in_view(self, view, |binder| {
+            binder.definition(view, &query, command)
+        })?;
         let mut target = definition.below;
         let (mut columns, mut positions) = (Vec::new(), Vec::new());
         for ((name, _), value) in view.columns.iter().zip(definition.values) {

@@ -5,107 +5,109 @@
 
 use nodedb_expr::function::compare::CompareOp;
 
+use super::trigger;
 use super::*;
+use crate::bind::{define, history};
 
-impl Binder<'_> {
-    /// Restricts a write to the rows that overlap its `FOR PORTION OF` range, and returns the range's start and end.
-    /// `assignments` is the `SET` list of an `UPDATE`.
-    pub(super) fn portion(
-        &mut self,
-        target: &Target,
-        temporal: Option<Temporal>,
-        rel: &mut Rel,
-        assignments: Option<&mut Vec<(usize, Expr)>>,
-    ) -> Result<Option<[Expr; 2]>> {
-        let Some(Temporal::Portion(name, from, to)) = temporal else {
-            return Ok(None);
-        };
-        let (scan, table) = (&target.scan, &*target.scan.collection);
-        if target.is_view() {
-            return Err(Failure::unsupported("FOR PORTION OF on a view"));
-        }
-        let Some(period) = table
-            .properties
-            .period
-            .as_ref()
-            .filter(|period| period.name == name)
-        else {
-            let message = format!(
-                "period \"{name}\" of relation \"{}\" does not exist",
-                table.name
-            );
-            return Err(Failure::new(SqlState::UndefinedObject, message));
-        };
-        if self
-            .context
-            .catalog
-            .referred(table.id)
-            .iter()
-            .any(|at| period.columns.contains(at))
-        {
-            // Its actions would take a row that is only cut for one that is gone.
+/// Restricts a write to the rows that overlap its `FOR PORTION OF` range, and returns the range's start and end.
+/// `assignments` is the `SET` list of an `UPDATE`.
+pub(super) fn portion(
+    binder: &mut Binder<'_>,
+    target: &Target,
+    temporal: Option<Temporal>,
+    rel: &mut Rel,
+    assignments: Option<&mut Vec<(usize, Expr)>>,
+) -> Result<Option<[Expr; 2]>> {
+    let Some(Temporal::Portion(name, from, to)) = temporal else {
+        return Ok(None);
+    };
+    let (scan, table) = (&target.scan, &*target.scan.collection);
+    if target.is_view() {
+        return Err(Failure::unsupported("FOR PORTION OF on a view"));
+    }
+    let Some(period) = table
+        .properties
+        .period
+        .as_ref()
+        .filter(|period| period.name == name)
+    else {
+        let message = format!(
+            "period \"{name}\" of relation \"{}\" does not exist",
+            table.name
+        );
+        return Err(Failure::new(SqlState::UndefinedObject, message));
+    };
+    if binder
+        .context
+        .catalog
+        .referred(table.id)
+        .iter()
+        .any(|at| period.columns.contains(at))
+    {
+        // Its actions would take a row that is only cut for one that is gone.
+        return Err(Failure::unsupported(
+            "FOR PORTION OF a period whose columns a foreign key refers to",
+        ));
+    }
+    let mut bound = |written: &ast::Expr, at: usize| {
+        let value = binder.seeing(0, |binder| {
+            history::fixed_value(binder, written, "FOR PORTION OF")
+        })?;
+        if value.has_subquery() || value.calls_routine() {
             return Err(Failure::unsupported(
-                "FOR PORTION OF a period whose columns a foreign key refers to",
+                "a subquery or a function that is not inlined in FOR PORTION OF",
             ));
         }
-        let mut bound = |written: &ast::Expr, at: usize| {
-            let value = self.seeing(0, |binder| binder.fixed_value(written, "FOR PORTION OF"))?;
-            if value.has_subquery() || value.calls_routine() {
-                return Err(Failure::unsupported(
-                    "a subquery or a function that is not inlined in FOR PORTION OF",
-                ));
-            }
-            self.assigned(table, at, value)
-        };
-        let (from, to) = (
-            bound(&from, period.columns[0])?,
-            bound(&to, period.columns[1])?,
-        );
-        let [start, end] = period
-            .columns
-            .map(|at| Expr::column(scan.columns[at], table.columns[at].data_type.unrounded()));
-        period
-            .columns
+        binder.assigned(table, at, value)
+    };
+    let (from, to) = (
+        bound(&from, period.columns[0])?,
+        bound(&to, period.columns[1])?,
+    );
+    let [start, end] = period
+        .columns
+        .map(|at| Expr::column(scan.columns[at], table.columns[at].data_type.unrounded()));
+    period
+        .columns
+        .iter()
+        .for_each(|at| binder.statement.permissions.names(scan.columns[*at]));
+    let overlaps = vec![
+        binder.compare(CompareOp::Lt, from.clone(), to.clone())?,
+        binder.compare(CompareOp::Lt, start.clone(), to.clone())?,
+        binder.compare(CompareOp::Gt, end.clone(), from.clone())?,
+    ];
+    *rel = Rel::Filter {
+        input: Box::new(rel.clone()),
+        predicate: Expr::all(overlaps),
+    };
+    if let Some(assignments) = assignments {
+        if let Some((at, _)) = assignments
             .iter()
-            .for_each(|at| self.statement.permissions.names(scan.columns[*at]));
-        let overlaps = vec![
-            self.compare(CompareOp::Lt, from.clone(), to.clone())?,
-            self.compare(CompareOp::Lt, start.clone(), to.clone())?,
-            self.compare(CompareOp::Gt, end.clone(), from.clone())?,
-        ];
-        *rel = Rel::Filter {
-            input: Box::new(rel.clone()),
-            predicate: Expr::all(overlaps),
-        };
-        if let Some(assignments) = assignments {
-            if let Some((at, _)) = assignments
-                .iter()
-                .find(|(at, _)| period.columns.contains(at))
-            {
-                let message = format!(
-                    "cannot assign to column \"{}\" of period \"{name}\" with FOR PORTION OF",
-                    table.columns[*at].name
-                );
-                return Err(Failure::new(SqlState::SyntaxError, message));
-            }
-            for (at, own, beyond, limit) in [
-                (period.columns[0], start, CompareOp::Lt, &from),
-                (period.columns[1], end, CompareOp::Gt, &to),
-            ] {
-                let cut = Expr::Case {
-                    branches: vec![(
-                        self.compare(beyond, own.clone(), limit.clone())?,
-                        limit.clone(),
-                    )],
-                    data_type: own.data_type(),
-                    otherwise: Box::new(own),
-                };
-                assignments.push((at, self.assigned(table, at, cut)?));
-            }
+            .find(|(at, _)| period.columns.contains(at))
+        {
+            let message = format!(
+                "cannot assign to column \"{}\" of period \"{name}\" with FOR PORTION OF",
+                table.columns[*at].name
+            );
+            return Err(Failure::new(SqlState::SyntaxError, message));
         }
-        // The inserts fire these, and may compute generated columns and checks with routines.
-        self.triggers(table, &[Event::Insert], &[], false)?;
-        self.checks_of(table, &target.table)?;
-        Ok(Some([from, to]))
+        for (at, own, beyond, limit) in [
+            (period.columns[0], start, CompareOp::Lt, &from),
+            (period.columns[1], end, CompareOp::Gt, &to),
+        ] {
+            let cut = Expr::Case {
+                branches: vec![(
+                    binder.compare(beyond, own.clone(), limit.clone())?,
+                    limit.clone(),
+                )],
+                data_type: own.data_type(),
+                otherwise: Box::new(own),
+            };
+            assignments.push((at, binder.assigned(table, at, cut)?));
+        }
     }
+    // The inserts fire these, and may compute generated columns and checks with routines.
+    trigger::triggers(binder, table, &[Event::Insert], &[], false)?;
+    define::checks_of(binder, table, &target.table)?;
+    Ok(Some([from, to]))
 }

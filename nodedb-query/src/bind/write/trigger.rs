@@ -16,9 +16,10 @@ use nodedb_types::trigger::{Event, Timing, Trigger};
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState};
 use sqlparser::ast;
 
-use crate::bind::Binder;
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, NamedRelation, Scope};
+use crate::bind::state::Statement;
+use crate::bind::{Binder, resolve};
 use crate::context::BindContext;
 
 /// The ids of a table's columns in the old and in the new row.
@@ -48,7 +49,7 @@ pub fn trigger_condition(
     let mut binder = Binder::new(context, &[]);
     binder.definition.begin().is_trigger_condition = true;
     let text = stored_expression(written)?;
-    let (versions, bound) = binder.when(table, written)?;
+    let (versions, bound) = when(&mut binder, table, written)?;
     if !binder.statement.parameters.types.is_empty() {
         return Err(Failure::new(
             SqlState::UndefinedParameter,
@@ -87,7 +88,13 @@ pub fn truncate_triggers(
     context: &BindContext<'_>,
     environment: &nodedb_expr::catalog::environment::Environment,
 ) -> Result<Option<Arc<Triggers>>> {
-    let bound = Binder::new(context, &[]).triggers(table, &[Event::Truncate], &[], false)?;
+    let bound = triggers(
+        &mut Binder::new(context, &[]),
+        table,
+        &[Event::Truncate],
+        &[],
+        false,
+    )?;
     bound
         .map(|bound| fold(&bound, &Given::new(&[], environment)))
         .transpose()
@@ -101,8 +108,11 @@ pub fn async_trigger(
     environment: &nodedb_expr::catalog::environment::Environment,
 ) -> Result<Vec<PlannedTrigger>> {
     let mut binder = Binder::new(context, &[]);
-    let callee = Arc::new(Callee::of_trigger(binder.trigger_function(definition)?));
-    let mut condition = binder.condition_of(table, definition)?;
+    let callee = Arc::new(Callee::of_trigger(trigger_function(
+        binder.context,
+        definition,
+    )?));
+    let mut condition = condition_of(&mut binder, table, definition)?;
     if let Some(condition) = &mut condition {
         condition.expr = Given::new(&[], environment).fold(condition.expr.clone())?;
     }
@@ -142,187 +152,194 @@ pub(super) fn is_fired(trigger: &Trigger, event: Event, assigned: &[usize]) -> b
     trigger.fires_on(event) && (event != Event::Update || is_named)
 }
 
-impl Binder<'_> {
-    /// Binds the triggers that a write can fire for `events`. `assigned` lists the columns that it updates, including
-    /// dependent generated columns. `are_inlined` means that the `BEFORE` row triggers have already become assignments.
-    pub(super) fn triggers(
-        &mut self,
-        table: &Collection,
-        events: &[Event],
-        assigned: &[usize],
-        are_inlined: bool,
-    ) -> Result<Option<Arc<Triggers>>> {
-        let mut all = Vec::new();
-        // Each partition has a copy of the row triggers of its table.
-        let is_elsewhere = |trigger: &Trigger| {
-            trigger.is_per_row
-                && (table.is_partitioned() || are_inlined && trigger.timing == Timing::Before)
-        };
-        for definition in table
-            .triggers
+/// Binds the triggers that a write can fire for `events`. `assigned` lists the columns that it updates, including
+/// dependent generated columns. `are_inlined` means that the `BEFORE` row triggers have already become assignments.
+pub(super) fn triggers(
+    binder: &mut Binder<'_>,
+    table: &Collection,
+    events: &[Event],
+    assigned: &[usize],
+    are_inlined: bool,
+) -> Result<Option<Arc<Triggers>>> {
+    let mut all = Vec::new();
+    // Each partition has a copy of the row triggers of its table.
+    let is_elsewhere = |trigger: &Trigger| {
+        trigger.is_per_row
+            && (table.is_partitioned() || are_inlined && trigger.timing == Timing::Before)
+    };
+    for definition in table
+        .triggers
+        .iter()
+        .filter(|trigger| !is_elsewhere(trigger))
+    {
+        for event in events
             .iter()
-            .filter(|trigger| !is_elsewhere(trigger))
+            .filter(|event| is_fired(definition, **event, assigned))
         {
-            for event in events
-                .iter()
-                .filter(|event| is_fired(definition, **event, assigned))
-            {
-                let function = self.trigger_function(definition)?;
-                self.note_owner(&function.access, &function.name);
-                all.push(PlannedTrigger {
-                    definition: definition.clone(),
-                    event: *event,
-                    callee: Arc::new(Callee::of_trigger(function)),
-                    condition: self.condition_of(table, definition)?,
-                });
-            }
-        }
-        self.statement.calls.routines |= !all.is_empty();
-        self.note_cascades(table, events, assigned);
-        let events = events.to_vec();
-        Ok((!all.is_empty()).then(|| Arc::new(Triggers { events, all })))
-    }
-
-    pub(super) fn trigger_function(
-        &self,
-        trigger: &Trigger,
-    ) -> Result<Arc<nodedb_expr::routine::Routine>> {
-        let found = self.context.catalog.routine(trigger.routine);
-        found.ok_or_else(|| {
-            Failure::internal(format!("trigger \"{}\" has no function", trigger.name))
-        })
-    }
-
-    /// Marks the statement as calling routines if its foreign key actions can fire triggers.
-    pub(super) fn note_cascades(
-        &mut self,
-        table: &Collection,
-        events: &[Event],
-        assigned: &[usize],
-    ) {
-        self.statement.calls.routines |= self.cascades_to_routines(table, events, assigned);
-    }
-
-    /// Whether referential actions of a write can reach a table that has triggers, or defaults that may call a routine.
-    fn cascades_to_routines(
-        &self,
-        table: &Collection,
-        events: &[Event],
-        assigned: &[usize],
-    ) -> bool {
-        let catalog = &self.context.catalog;
-        let removes_keys = |referred: std::collections::BTreeSet<usize>| {
-            !referred.is_empty()
-                && (events.contains(&Event::Delete)
-                    || assigned.iter().any(|at| referred.contains(at)))
-        };
-        if events == [Event::Insert] || !removes_keys(catalog.referred(table.id)) {
-            return false;
-        }
-        let tables = catalog.collections();
-        let may_call = |table: &Collection| {
-            let mut actions = table
-                .references
-                .iter()
-                .flat_map(|key| [key.on_delete, key.on_update]);
-            table.triggers.iter().any(|trigger| !trigger.is_async)
-                || actions.any(|action| action == ReferenceAction::SetDefault)
-        };
-        if !tables.iter().any(|table| may_call(table)) {
-            return false;
-        }
-        let acts = |action| {
-            !matches!(
-                action,
-                ReferenceAction::NoAction | ReferenceAction::Restrict
-            )
-        };
-        let (mut reached, mut next): (Vec<CollectionId>, _) = (Vec::new(), vec![table.id]);
-        while let Some(id) = next.pop() {
-            for other in &tables {
-                let mut keys = other.references.iter().filter(|key| key.to == id);
-                if keys.any(|key| acts(key.on_delete) || acts(key.on_update))
-                    && !reached.contains(&other.id)
-                {
-                    if may_call(other) {
-                        return true;
-                    }
-                    reached.push(other.id);
-                    next.push(other.id);
-                }
-            }
-        }
-        false
-    }
-
-    fn condition_of(&mut self, table: &Collection, trigger: &Trigger) -> Result<Option<Condition>> {
-        let Some(text) = &trigger.condition else {
-            return Ok(None);
-        };
-        let (versions, bound) = self.when(table, &parse::expression(text)?)?;
-        let mut reads = Vec::new();
-        let expr = positioned(bound, &mut |id| {
-            let (is_new, at) = versions.find(id)?;
-            let read = (is_new, at, table.columns[at].data_type);
-            Some(
-                reads
-                    .iter()
-                    .position(|known| *known == read)
-                    .unwrap_or_else(|| {
-                        reads.push(read);
-                        reads.len() - 1
-                    }),
-            )
-        })?;
-        Ok(Some(Condition { expr, reads }))
-    }
-
-    /// Builds the scope of a trigger's condition: the relations `old` and `new`, with fresh column ids.
-    pub(in crate::bind) fn versions(&mut self, table: &Collection) -> Result<(Versions, Scope)> {
-        let mut row = |name: &str| -> Result<(Vec<ColumnId>, NamedRelation)> {
-            let ids: Vec<ColumnId> = table.columns.iter().map(|_| self.column_id()).collect();
-            let columns = table.shown().map(|(at, column)| NamedColumn {
-                name: column.name.clone(),
-                id: ids[at],
-                data_type: column.data_type,
+            let function = trigger_function(binder.context, definition)?;
+            binder.note_owner(&function.access, &function.name);
+            all.push(PlannedTrigger {
+                definition: definition.clone(),
+                event: *event,
+                callee: Arc::new(Callee::of_trigger(function)),
+                condition: condition_of(binder, table, definition)?,
             });
-            let mut relation = named(name.to_owned(), columns.collect(), None)?;
-            relation.document = table.document().map(|at| ids[at]);
-            Ok((ids, relation))
-        };
-        let ((old, old_relation), (new, new_relation)) = (row("old")?, row("new")?);
-        let scope = Scope {
-            relations: vec![old_relation, new_relation],
-            merged: Vec::new(),
-        };
-        Ok((Versions { old, new }, scope))
+        }
     }
+    binder.statement.calls.routines |= !all.is_empty();
+    note_cascades(binder, table, events, assigned);
+    let events = events.to_vec();
+    Ok((!all.is_empty()).then(|| Arc::new(Triggers { events, all })))
+}
 
-    /// Binds a trigger's `WHEN` condition, which cannot reference the enclosing statement. Unqualified names resolve in
-    /// `public`.
-    pub(in crate::bind) fn when(
-        &mut self,
-        table: &Collection,
-        written: &ast::Expr,
-    ) -> Result<(Versions, Expr)> {
-        let (versions, scope) = self.versions(table)?;
-        let (scopes, path) = (
-            std::mem::replace(&mut self.levels.scopes, vec![scope]),
-            std::mem::take(&mut self.source.path),
-        );
-        let bound = self.unresolved(|binder| {
-            binder.clause_condition(written, "WHEN", "trigger WHEN conditions")
-        });
-        (self.levels.scopes, self.source.path) = (scopes, path);
-        let bound = bound?;
-        if bound.has_subquery() {
-            let message = "cannot use subquery in trigger WHEN condition";
-            return Err(Failure::new(SqlState::FeatureNotSupported, message));
-        }
-        if bound.calls_routine() || bound.has_effects() {
-            let what = "a call with side effects, or of a function that is not inlined, in a trigger's WHEN condition";
-            return Err(Failure::unsupported(what).with_hint("Test it in the trigger function."));
-        }
-        Ok((versions, bound))
+pub(super) fn trigger_function(
+    context: &BindContext<'_>,
+    trigger: &Trigger,
+) -> Result<Arc<nodedb_expr::routine::Routine>> {
+    let found = context.catalog.routine(trigger.routine);
+    found.ok_or_else(|| Failure::internal(format!("trigger \"{}\" has no function", trigger.name)))
+}
+
+/// Marks the statement as calling routines if its foreign key actions can fire triggers.
+pub(super) fn note_cascades(
+    binder: &mut Binder<'_>,
+    table: &Collection,
+    events: &[Event],
+    assigned: &[usize],
+) {
+    binder.statement.calls.routines |=
+        cascades_to_routines(binder.context, table, events, assigned);
+}
+
+/// Whether referential actions of a write can reach a table that has triggers, or defaults that may call a routine.
+fn cascades_to_routines(
+    context: &BindContext<'_>,
+    table: &Collection,
+    events: &[Event],
+    assigned: &[usize],
+) -> bool {
+    let catalog = &context.catalog;
+    let removes_keys = |referred: std::collections::BTreeSet<usize>| {
+        !referred.is_empty()
+            && (events.contains(&Event::Delete) || assigned.iter().any(|at| referred.contains(at)))
+    };
+    if events == [Event::Insert] || !removes_keys(catalog.referred(table.id)) {
+        return false;
     }
+    let tables = catalog.collections();
+    let may_call = |table: &Collection| {
+        let mut actions = table
+            .references
+            .iter()
+            .flat_map(|key| [key.on_delete, key.on_update]);
+        table.triggers.iter().any(|trigger| !trigger.is_async)
+            || actions.any(|action| action == ReferenceAction::SetDefault)
+    };
+    if !tables.iter().any(|table| may_call(table)) {
+        return false;
+    }
+    let acts = |action| {
+        !matches!(
+            action,
+            ReferenceAction::NoAction | ReferenceAction::Restrict
+        )
+    };
+    let (mut reached, mut next): (Vec<CollectionId>, _) = (Vec::new(), vec![table.id]);
+    while let Some(id) = next.pop() {
+        for other in &tables {
+            let mut keys = other.references.iter().filter(|key| key.to == id);
+            if keys.any(|key| acts(key.on_delete) || acts(key.on_update))
+                && !reached.contains(&other.id)
+            {
+                if may_call(other) {
+                    return true;
+                }
+                reached.push(other.id);
+                next.push(other.id);
+            }
+        }
+    }
+    false
+}
+
+fn condition_of(
+    binder: &mut Binder<'_>,
+    table: &Collection,
+    trigger: &Trigger,
+) -> Result<Option<Condition>> {
+    let Some(text) = &trigger.condition else {
+        return Ok(None);
+    };
+    let (versions, bound) = when(binder, table, &parse::expression(text)?)?;
+    let mut reads = Vec::new();
+    let expr = positioned(bound, &mut |id| {
+        let (is_new, at) = versions.find(id)?;
+        let read = (is_new, at, table.columns[at].data_type);
+        Some(
+            reads
+                .iter()
+                .position(|known| *known == read)
+                .unwrap_or_else(|| {
+                    reads.push(read);
+                    reads.len() - 1
+                }),
+        )
+    })?;
+    Ok(Some(Condition { expr, reads }))
+}
+
+/// Builds the scope of a trigger's condition: the relations `old` and `new`, with fresh column ids.
+pub(in crate::bind) fn versions(
+    statement: &mut Statement,
+    table: &Collection,
+) -> Result<(Versions, Scope)> {
+    let mut row = |name: &str| -> Result<(Vec<ColumnId>, NamedRelation)> {
+        let ids: Vec<ColumnId> = table
+            .columns
+            .iter()
+            .map(|_| statement.column_id())
+            .collect();
+        let columns = table.shown().map(|(at, column)| NamedColumn {
+            name: column.name.clone(),
+            id: ids[at],
+            data_type: column.data_type,
+        });
+        let mut relation = named(name.to_owned(), columns.collect(), None)?;
+        relation.document = table.document().map(|at| ids[at]);
+        Ok((ids, relation))
+    };
+    let ((old, old_relation), (new, new_relation)) = (row("old")?, row("new")?);
+    let scope = Scope {
+        relations: vec![old_relation, new_relation],
+        merged: Vec::new(),
+    };
+    Ok((Versions { old, new }, scope))
+}
+
+/// Binds a trigger's `WHEN` condition, which cannot reference the enclosing statement. Unqualified names resolve in
+/// `public`.
+pub(in crate::bind) fn when(
+    binder: &mut Binder<'_>,
+    table: &Collection,
+    written: &ast::Expr,
+) -> Result<(Versions, Expr)> {
+    let (versions, scope) = versions(&mut binder.statement, table)?;
+    let (scopes, path) = (
+        std::mem::replace(&mut binder.levels.scopes, vec![scope]),
+        std::mem::take(&mut binder.source.path),
+    );
+    let bound = resolve::unresolved(binder, |binder| {
+        binder.clause_condition(written, "WHEN", "trigger WHEN conditions")
+    });
+    (binder.levels.scopes, binder.source.path) = (scopes, path);
+    let bound = bound?;
+    if bound.has_subquery() {
+        let message = "cannot use subquery in trigger WHEN condition";
+        return Err(Failure::new(SqlState::FeatureNotSupported, message));
+    }
+    if bound.calls_routine() || bound.has_effects() {
+        let what = "a call with side effects, or of a function that is not inlined, in a trigger's WHEN condition";
+        return Err(Failure::unsupported(what).with_hint("Test it in the trigger function."));
+    }
+    Ok((versions, bound))
 }

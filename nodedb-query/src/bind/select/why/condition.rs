@@ -8,6 +8,7 @@ use nodedb_types::limits::EXPLAINED_CONDITIONS_MAX;
 use sqlparser::ast::BinaryOperator;
 
 use super::*;
+use crate::bind::state::Statement;
 
 pub(super) struct Condition {
     /// The condition's number in the output, such as `2`, or `2.1` for the first operand of the second condition.
@@ -91,109 +92,111 @@ fn operands(e: &ast::Expr) -> Vec<&ast::Expr> {
     }
 }
 
-impl Binder<'_> {
-    /// Splits a `WHERE` clause at `AND` and `OR` into the conditions that `EXPLAIN WHY` tests. In the result, each compound
-    /// condition is followed by its operands.
-    pub(super) fn conditions(
-        &mut self,
-        subject: &Subject,
-        clause: &ast::Expr,
-    ) -> Result<Vec<Condition>> {
-        let numbered = |prefix: &str, terms: Vec<_>| {
-            let terms = terms.into_iter().enumerate().rev();
-            let terms = terms.map(|(at, term)| (format!("{prefix}{}", at + 1), term));
-            terms.collect::<Vec<_>>()
+/// Splits a `WHERE` clause at `AND` and `OR` into the conditions that `EXPLAIN WHY` tests. In the result, each compound
+/// condition is followed by its operands.
+pub(super) fn split(
+    binder: &mut Binder<'_>,
+    subject: &Subject,
+    clause: &ast::Expr,
+) -> Result<Vec<Condition>> {
+    let numbered = |prefix: &str, terms: Vec<_>| {
+        let terms = terms.into_iter().enumerate().rev();
+        let terms = terms.map(|(at, term)| (format!("{prefix}{}", at + 1), term));
+        terms.collect::<Vec<_>>()
+    };
+    let mut pending = numbered("", terms(clause, &BinaryOperator::And));
+    let mut found = Vec::new();
+    while let Some((number, e)) = pending.pop() {
+        if found.len() + pending.len() >= EXPLAINED_CONDITIONS_MAX {
+            let message =
+                format!("EXPLAIN WHY can test at most {EXPLAINED_CONDITIONS_MAX} conditions");
+            return Err(Failure::new(SqlState::StatementTooComplex, message));
+        }
+        let values = match without_negation(e) {
+            junction @ ast::Expr::BinaryOp {
+                op: op @ (BinaryOperator::And | BinaryOperator::Or),
+                ..
+            } => {
+                pending.extend(numbered(&format!("{number}."), terms(junction, op)));
+                Vec::new()
+            }
+            test => tested_values(binder, &subject.scan, test)?,
         };
-        let mut pending = numbered("", terms(clause, &BinaryOperator::And));
-        let mut found = Vec::new();
-        while let Some((number, e)) = pending.pop() {
-            if found.len() + pending.len() >= EXPLAINED_CONDITIONS_MAX {
-                let message =
-                    format!("EXPLAIN WHY can test at most {EXPLAINED_CONDITIONS_MAX} conditions");
-                return Err(Failure::new(SqlState::StatementTooComplex, message));
-            }
-            let values = match without_negation(e) {
-                junction @ ast::Expr::BinaryOp {
-                    op: op @ (BinaryOperator::And | BinaryOperator::Or),
-                    ..
-                } => {
-                    pending.extend(numbered(&format!("{number}."), terms(junction, op)));
-                    Vec::new()
-                }
-                test => self.tested_values(&subject.scan, test)?,
-            };
-            let values = self.values_of_row(subject, values)?;
-            let truth = self.clause_condition(e, "WHERE", "WHERE")?;
-            let truth = self.for_row(subject, truth)?;
-            found.push(Condition {
-                is_required: !number.contains('.'),
-                number,
-                written: written(e),
-                values: Expr::Coalesce(vec![error_of(&truth), values], TEXT),
-                passed: or_null(truth),
-            });
-        }
-        Ok(found)
+        let values = super::values_of_row(binder, subject, values)?;
+        let truth = binder.clause_condition(e, "WHERE", "WHERE")?;
+        let truth = super::for_row(binder, subject, truth)?;
+        found.push(Condition {
+            is_required: !number.contains('.'),
+            number,
+            written: written(e),
+            values: Expr::Coalesce(vec![error_of(&truth), values], TEXT),
+            passed: or_null(truth),
+        });
     }
+    Ok(found)
+}
 
-    /// The values that decide a test, with their labels. Constants are left out.
-    fn tested_values(
-        &mut self,
-        scan: &Scan,
-        test: &ast::Expr,
-    ) -> Result<Vec<(Option<String>, Expr)>> {
-        let (mut shown, mut values) = (operands(test), Vec::new());
-        if let ast::Expr::Function(function) = test {
-            let (_, name, _) = schema_and_name(&function.name)?;
-            match self.typed(test)? {
-                Expr::Column { id, .. } if function_named(&name).is_some() => {
-                    return Ok(self.searched_columns(scan, id));
-                }
-                Expr::Call {
-                    function,
-                    mut arguments,
-                    ..
-                } if function.name == "st_dwithin" && arguments.len() == 3 => {
-                    arguments.pop();
-                    let distance = self.call("st_distance", arguments, Span::empty())?;
-                    values.push((Some("distance".to_owned()), distance));
-                }
-                _ => {}
+/// The values that decide a test, with their labels. Constants are left out.
+fn tested_values(
+    binder: &mut Binder<'_>,
+    scan: &Scan,
+    test: &ast::Expr,
+) -> Result<Vec<(Option<String>, Expr)>> {
+    let (mut shown, mut values) = (operands(test), Vec::new());
+    if let ast::Expr::Function(function) = test {
+        let (_, name, _) = schema_and_name(&function.name)?;
+        match binder.typed(test)? {
+            Expr::Column { id, .. } if function_named(&name).is_some() => {
+                return Ok(searched_columns(&mut binder.statement, scan, id));
             }
-            shown = self.plain_arguments(function).unwrap_or_default();
-            shown.retain(|e| {
-                matches!(
-                    e,
-                    ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_)
-                )
-            });
-        }
-        for operand in shown {
-            let value = self.expr(operand)?;
-            if value.any(|e| matches!(e, Expr::Column { .. } | Expr::Subquery(_))) {
-                values.push((Some(written(operand)), value));
+            Expr::Call {
+                function,
+                mut arguments,
+                ..
+            } if function.name == "st_dwithin" && arguments.len() == 3 => {
+                arguments.pop();
+                let distance = binder.call("st_distance", arguments, Span::empty())?;
+                values.push((Some("distance".to_owned()), distance));
             }
+            _ => {}
         }
-        Ok(values)
+        shown = binder.plain_arguments(function).unwrap_or_default();
+        shown.retain(|e| {
+            matches!(
+                e,
+                ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_)
+            )
+        });
     }
+    for operand in shown {
+        let value = binder.expr(operand)?;
+        if value.any(|e| matches!(e, Expr::Column { .. } | Expr::Subquery(_))) {
+            values.push((Some(written(operand)), value));
+        }
+    }
+    Ok(values)
+}
 
-    /// The columns of the index that answers a text search.
-    fn searched_columns(&mut self, scan: &Scan, truth: ColumnId) -> Vec<(Option<String>, Expr)> {
-        let extras = self.statement.extras.get(&scan.id).into_iter().flatten();
-        let asked = extras.filter(|extra| extra.column == truth);
-        let positions: Vec<usize> = asked
-            .flat_map(|extra| extra.index.columns.clone())
-            .collect();
-        let mut values = Vec::new();
-        for at in positions {
-            let column = &scan.collection.columns[at];
-            // A hidden column is computed from the others, and a search of the table names all of those.
-            if !column.is_hidden {
-                self.statement.permissions.names(scan.columns[at]);
-            }
-            let value = Expr::column(scan.columns[at], column.data_type);
-            values.push((Some(column.name.clone()), value));
+/// The columns of the index that answers a text search.
+fn searched_columns(
+    statement: &mut Statement,
+    scan: &Scan,
+    truth: ColumnId,
+) -> Vec<(Option<String>, Expr)> {
+    let extras = statement.extras.get(&scan.id).into_iter().flatten();
+    let asked = extras.filter(|extra| extra.column == truth);
+    let positions: Vec<usize> = asked
+        .flat_map(|extra| extra.index.columns.clone())
+        .collect();
+    let mut values = Vec::new();
+    for at in positions {
+        let column = &scan.collection.columns[at];
+        // A hidden column is computed from the others, and a search of the table names all of those.
+        if !column.is_hidden {
+            statement.permissions.names(scan.columns[at]);
         }
-        values
+        let value = Expr::column(scan.columns[at], column.data_type);
+        values.push((Some(column.name.clone()), value));
     }
+    values
 }
