@@ -9,16 +9,20 @@ use nodedb_types::datatype::table::bit::BIT;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 
+use super::graph_table::path;
 use super::row::{is_row_call, row_of};
 use super::start::Start;
-use super::{Binder, Clause, common_type_of, type_of};
+use super::state::Clause;
+use super::{
+    Binder, catalog, collation, common_type_of, document, duration, registry, type_of, variable,
+};
 
 impl Binder<'_> {
     /// Binds an expression that must be boolean. `what` names the construct in the error message.
     pub(super) fn condition(&mut self, e: &ast::Expr, what: &str) -> Result<Expr> {
         let span = e.start();
         let bound = self.expr(e)?;
-        let is_open = bound.is_unknown() || self.is_field(&bound);
+        let is_open = bound.is_unknown() || document::is_field(&self.statement, &bound);
         if !is_open && bound.data_type() != DataType::Bool {
             let failure = Failure::new(
                 SqlState::DatatypeMismatch,
@@ -40,9 +44,9 @@ impl Binder<'_> {
         what: &str,
         clause: &'static str,
     ) -> Result<Expr> {
-        let around = std::mem::replace(&mut self.clause, Clause::Named(clause));
+        let around = std::mem::replace(&mut self.levels.current.clause, Clause::Named(clause));
         let bound = self.condition(e, what);
-        self.clause = around;
+        self.levels.current.clause = around;
         bound
     }
 
@@ -81,7 +85,7 @@ impl Binder<'_> {
                 if ident.quote_style.is_none()
                     && ident.value.eq_ignore_ascii_case("current_schema") =>
             {
-                Ok(self.current_schema())
+                Ok(catalog::current_schema(self))
             }
             E::Tuple(_) if nodedb_sql::extension::variadic(e).is_some() => {
                 Err(Failure::unsupported("VARIADIC here"))
@@ -96,7 +100,7 @@ impl Binder<'_> {
                 self.coerce(text, BIT)
             }
             E::TypedString(typed) => self.cast(&E::Value(typed.value.clone()), &typed.data_type),
-            E::Interval(interval) => self.interval(interval),
+            E::Interval(interval) => duration::interval(self, interval),
             E::BinaryOp { left, op, right } => self.binary(left, op, right),
             E::UnaryOp { op, expr } => self.unary(*op, expr),
             E::IsNull(e) => self.null_test(e, true),
@@ -242,11 +246,13 @@ impl Binder<'_> {
                 arguments.extend(overlay_for.as_deref());
                 self.function_of("overlay", &arguments, e.start())
             }
-            E::Collate { expr, collation } => self.collate(expr, collation),
+            E::Collate { expr, collation } => collation::collate(self, expr, collation),
             E::Function(function) if let Some(call) = self.with_whole_rows(function) => {
                 self.expr(&call)
             }
-            E::Function(function) if let Some(value) = self.path_call(function)? => Ok(value),
+            E::Function(function) if let Some(value) = path::bind_call(self, function)? => {
+                Ok(value)
+            }
             E::Function(function) if is_row_call(function) => self.row_constructor(e),
             E::Function(function) => self.function(function),
             E::Case {
@@ -292,7 +298,7 @@ impl Binder<'_> {
             ast::Value::HexStringLiteral(digits) => bits('x', digits),
             other => {
                 let text = string_value(other)?;
-                if let Some(resolver) = &mut self.resolver {
+                if let Some(resolver) = self.definition.resolver_mut() {
                     resolver.note_literal(&text, position, value.span);
                 }
                 Ok(Expr::Unknown(Unknown::Text(text, position)))
@@ -301,7 +307,7 @@ impl Binder<'_> {
     }
 
     fn placeholder(&mut self, name: &str) -> Result<Expr> {
-        if let Some(variable) = self.numbered_variable(name)? {
+        if let Some(variable) = variable::numbered(self, name)? {
             return Ok(variable);
         }
         let number = name
@@ -314,10 +320,10 @@ impl Binder<'_> {
                     format!("there is no parameter {name}"),
                 )
             })?;
-        if self.parameters.len() < number {
-            self.parameters.resize(number, None);
+        if self.statement.parameters.types.len() < number {
+            self.statement.parameters.types.resize(number, None);
         }
-        Ok(match self.parameters[number - 1] {
+        Ok(match self.statement.parameters.types[number - 1] {
             Some(data_type) => Expr::Parameter(number - 1, data_type),
             None => Expr::Unknown(Unknown::Parameter(number - 1)),
         })
@@ -330,7 +336,11 @@ impl Binder<'_> {
                 let bound = self.expr(e)?;
                 match type_of(&bound) {
                     None => self.coerce(bound, DataType::Float8),
-                    Some(given) if is_number(given) || self.is_field(&bound) => Ok(bound),
+                    Some(given)
+                        if is_number(given) || document::is_field(&self.statement, &bound) =>
+                    {
+                        Ok(bound)
+                    }
                     given => Err(self.at(undefined("+", &[given]), e.start())),
                 }
             }
@@ -385,11 +395,11 @@ impl Binder<'_> {
             .iter()
             .map(|item| {
                 let item = self.expr(item)?;
-                self.beside_registered(item, &operand)
+                registry::beside_registered(self, item, &operand)
             })
             .collect::<Result<Vec<_>>>()?;
-        if self.is_field(&operand)
-            && let Some(list) = self.field_in(&operand, &items)?
+        if document::is_field(&self.statement, &operand)
+            && let Some(list) = document::field_in(self, &operand, &items)?
         {
             return Ok(list);
         }
@@ -488,7 +498,7 @@ impl Binder<'_> {
             Some(e) => self.expr(e)?,
             None => Expr::Unknown(Unknown::Null),
         });
-        let results = self.unified_fields(results)?;
+        let results = document::unified_fields(self, results)?;
         // PostgreSQL looks at ELSE first.
         let data_type = common_type_of("CASE", results.iter().rev().take(1).chain(&results))?;
         let mut results = results

@@ -12,8 +12,8 @@ use nodedb_types::schema::POINT_ID;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::Ident;
 
-use super::resolve::Renamed;
-use super::{Binder, system_column};
+use super::resolve::{self, Renamed};
+use super::{Binder, document, history, resolution, system_column, variable};
 
 /// A column that a query can name.
 #[derive(Clone, Debug)]
@@ -169,7 +169,12 @@ impl Scope {
 impl Binder<'_> {
     /// Returns the expression for a column's value. `outer` is true if the column belongs to an enclosing query.
     pub(super) fn value_of(&self, column: &NamedColumn, outer: bool) -> Expr {
-        let computed = self.merged_values.get(&column.id).cloned();
+        let computed = self
+            .statement
+            .columns
+            .merged_values
+            .get(&column.id)
+            .cloned();
         let value = computed.unwrap_or(Expr::column(column.id, column.data_type));
         value.replace(&|part| match *part {
             Expr::Column { id, data_type, .. } => Some(Expr::Column {
@@ -183,14 +188,14 @@ impl Binder<'_> {
 
     /// Binds a column reference, which may be qualified, as in `t.a`.
     pub(super) fn column(&mut self, parts: &[Ident]) -> Result<Expr> {
-        if let Some(variable) = self.variable(parts)? {
+        if let Some(variable) = variable::reference(self, parts)? {
             return Ok(variable);
         }
         let (schema, relation, column) = match parts {
             [column] => (None, None, column),
             [relation, column] => (None, Some(fold_case(relation)), column),
             [schema, relation, column] => {
-                let schema = match (fold_case(schema), &self.path.temporary) {
+                let schema = match (fold_case(schema), &self.source.path.temporary) {
                     (own, Some(schema)) if own == OWN_TEMPORARY => schema.to_string(),
                     (schema, _) => schema,
                 };
@@ -200,8 +205,8 @@ impl Binder<'_> {
         };
         let span = parts[0].span;
         let name = fold_case(column);
-        for depth in 0..self.scopes.len() {
-            let scope = &self.scopes[self.scopes.len() - 1 - depth];
+        for depth in 0..self.levels.scopes.len() {
+            let scope = &self.levels.scopes[self.levels.scopes.len() - 1 - depth];
             let wanted = relation.as_deref().map(|name| (schema.as_deref(), name));
             let is_called =
                 |r: &&NamedRelation| wanted.is_some_and(|(schema, name)| r.is_called(schema, name));
@@ -220,14 +225,14 @@ impl Binder<'_> {
                     .filter(|r| wanted.is_none() || is_called(r));
                 let owners = owners.cloned().collect::<Vec<_>>();
                 let found = match is_system_time {
-                    true => self.system_time_column(&owners, &name, depth),
-                    false => self.system_column(&owners, &name, depth),
+                    true => history::system_time_column(self, &owners, &name, depth),
+                    false => system_column::find(self, &owners, &name, depth),
                 };
                 if let Some(found) = found.map_err(|f| self.at(f, span))? {
                     return Ok(found);
                 }
             }
-            let scope = &self.scopes[self.scopes.len() - 1 - depth];
+            let scope = &self.levels.scopes[self.levels.scopes.len() - 1 - depth];
             let mut found = scope.find(wanted, &name);
             let point_ids = match found.is_empty() && name == POINT_ID {
                 true => scope.point_ids(wanted),
@@ -237,7 +242,7 @@ impl Binder<'_> {
             match found[..] {
                 [] if scope.relations.iter().any(|r| r.document.is_some()) => {
                     let scope = scope.clone();
-                    let field = self.field_named(&scope, depth, parts);
+                    let field = document::field_named(self, &scope, depth, parts);
                     if let Some(field) = field.map_err(|f| self.at(f, span))? {
                         return Ok(field);
                     }
@@ -246,9 +251,9 @@ impl Binder<'_> {
                 [column] => {
                     let found = self.value_of(column, depth > 0);
                     let id = column.id;
-                    self.names(id);
-                    self.record_column(depth, id, None);
-                    self.note_column(parts, parts.len() - 1, depth, id);
+                    self.statement.permissions.names(id);
+                    resolution::record_column(self, depth, id, None);
+                    resolve::note_column(self, parts, parts.len() - 1, depth, id);
                     return Ok(found);
                 }
                 _ => {
@@ -273,9 +278,9 @@ impl Binder<'_> {
 
     /// A name that only a field of a document can have.
     fn long_name(&mut self, parts: &[Ident]) -> Result<Expr> {
-        for depth in 0..self.scopes.len() {
-            let scope = self.scopes[self.scopes.len() - 1 - depth].clone();
-            if let Some(field) = self.field_named(&scope, depth, parts)? {
+        for depth in 0..self.levels.scopes.len() {
+            let scope = self.levels.scopes[self.levels.scopes.len() - 1 - depth].clone();
+            if let Some(field) = document::field_named(self, &scope, depth, parts)? {
                 return Ok(field);
             }
         }
@@ -292,18 +297,18 @@ impl Binder<'_> {
             [schema, relation, name] => (Some((Some(&**schema), &**relation)), name),
             _ => return false,
         };
-        let mut scopes = self.scopes.iter();
+        let mut scopes = self.levels.scopes.iter();
         scopes.any(|scope| !scope.find(relation, name).is_empty())
     }
 
     /// Whether an unqualified name is a column of a relation in the innermost query.
     pub(super) fn is_own_column(&self, name: &str) -> bool {
-        let own = self.scopes.last();
+        let own = self.levels.scopes.last();
         own.is_some_and(|scope| !scope.find(None, name).is_empty())
     }
 
     fn no_column(&self, schema: Option<&str>, relation: Option<&str>, name: &str) -> Failure {
-        let relations = || self.scopes.iter().rev().flat_map(|s| &s.relations);
+        let relations = || self.levels.scopes.iter().rev().flat_map(|s| &s.relations);
         if let Some(wanted) = relation
             && !relations().any(|r| r.is_called(schema, wanted))
         {
@@ -347,7 +352,7 @@ impl Binder<'_> {
         schema: Option<&str>,
         name: &str,
     ) -> Option<&NamedRelation> {
-        let mut scopes = self.scopes.iter().rev();
+        let mut scopes = self.levels.scopes.iter().rev();
         scopes.find_map(|s| s.relations.iter().find(|r| r.is_called(schema, name)))
     }
 }

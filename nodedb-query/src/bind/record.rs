@@ -21,7 +21,7 @@ use sqlparser::tokenizer::Span;
 
 use super::name::{NamedRelation, Scope, fold_case};
 use super::row::row_of;
-use super::{Binder, type_of};
+use super::{Binder, document, registry, resolution, resolve, type_of, variable};
 
 /// The binder's state for row values, user-defined types and collations.
 #[derive(Default)]
@@ -109,17 +109,20 @@ fn fields_of(row: &Expr) -> Option<std::sync::Arc<[Field]>> {
 impl Binder<'_> {
     /// Keeps the definition of a user-defined type alive for the lifetime of the bound statement.
     pub(super) fn pin_type(&mut self, data_type: DataType) {
-        if self.resolver.is_some() {
+        if self.definition.is_resolving() {
             let catalog = &self.context.catalog;
-            self.rows.used.extend(
+            self.statement.rows.used.extend(
                 data_type
                     .user_name()
                     .filter(|name| catalog.user_type(name).is_some()),
             );
         }
-        if let Some(pin) = data_type.pin().filter(|pin| !self.rows.pins.contains(pin)) {
-            nodedb_types::budget::spend(self.rows.pins.len() / 8);
-            self.rows.pins.push(pin);
+        if let Some(pin) = data_type
+            .pin()
+            .filter(|pin| !self.statement.rows.pins.contains(pin))
+        {
+            nodedb_types::budget::spend(self.statement.rows.pins.len() / 8);
+            self.statement.rows.pins.push(pin);
         }
     }
 
@@ -164,7 +167,7 @@ impl Binder<'_> {
             .relation_in_scope(None, &name)
             .is_some_and(|found| !found.scalar);
         let parts = [name];
-        is_relation && !self.has_column(&parts) && !self.is_variable(&parts)
+        is_relation && !self.has_column(&parts) && !variable::is_variable(&self.statement, &parts)
     }
 
     /// Binds a row constructor and returns its fields. Literals among them stay untyped.
@@ -194,7 +197,10 @@ impl Binder<'_> {
         for (e, field) in given.into_iter().zip(fields.iter()) {
             let fits = match type_of(&e) {
                 Some(_) if explicit => self.check_cast(&e, field.data_type, Span::empty()).is_ok(),
-                Some(of) => self.is_field(&e) || casts_on_assignment(of, field.data_type),
+                Some(of) => {
+                    document::is_field(&self.statement, &e)
+                        || casts_on_assignment(of, field.data_type)
+                }
                 None => true,
             };
             if !fits {
@@ -234,10 +240,10 @@ impl Binder<'_> {
             }
             let bound = self.expr(item)?;
             if let Expr::Unknown(Unknown::Parameter(index)) = bound {
-                self.rows.open_parameters.insert(index);
+                self.statement.rows.open_parameters.insert(index);
             }
             let bound = self.resolve_unknown(bound)?;
-            fields.push(self.as_name(bound)?);
+            fields.push(registry::as_name(self, bound)?);
         }
         let named = fields.into_iter().zip(1..);
         self.anonymous_row(named.map(|(e, number)| (format!("f{number}"), e)).collect())
@@ -250,7 +256,7 @@ impl Binder<'_> {
     ) -> Result<Option<Vec<(String, Expr)>>> {
         if let ast::Expr::QualifiedWildcard(name, _) = item
             && let (label, name, _) = schema_and_name(name)?
-            && let Some(fields) = self.variable_fields(label.as_deref(), &name)?
+            && let Some(fields) = variable::fields_of(self, label.as_deref(), &name)?
         {
             return Ok(Some(fields));
         }
@@ -269,8 +275,8 @@ impl Binder<'_> {
             Expr::Constant(Value::Text(text), DataType::Text(None)) => {
                 Expr::Unknown(Unknown::Text(text, 0))
             }
-            Expr::Parameter(index, _) if self.rows.open_parameters.remove(&index) => {
-                self.parameters[index] = None;
+            Expr::Parameter(index, _) if self.statement.rows.open_parameters.remove(&index) => {
+                self.statement.parameters.types[index] = None;
                 Expr::Unknown(Unknown::Parameter(index))
             }
             other => other,
@@ -431,11 +437,12 @@ impl Binder<'_> {
             let found = relations.find(|r| r.is_called(schema.as_deref(), &name));
             found.map(|relation| (depth, relation.clone()))
         };
-        let Some((depth, relation)) = self.scopes.iter().rev().enumerate().find_map(find) else {
+        let Some((depth, relation)) = self.levels.scopes.iter().rev().enumerate().find_map(find)
+        else {
             return Ok(None);
         };
         // Its value would change with `ADD COLUMN`.
-        if self.defines {
+        if self.definition.is_row_expression() {
             let failure = Failure::unsupported("a whole row in the definition of a table");
             return Err(self.at(failure, written.span));
         }
@@ -450,9 +457,9 @@ impl Binder<'_> {
             ));
         }
         self.count_expressions(relation.columns.len())?;
-        self.names_all(&relation.columns);
-        self.record_star(&relation.columns);
-        self.note_whole_row(written, &relation);
+        self.statement.permissions.names_all(&relation.columns);
+        resolution::record_star(self, &relation.columns);
+        resolve::note_whole_row(&mut self.definition, written, &relation);
         let columns = relation.columns.iter();
         let fields: Vec<_> = columns
             .map(|c| (c.name.clone(), self.value_of(c, depth > 0)))
@@ -490,13 +497,16 @@ impl Binder<'_> {
             .chain(right)
             .flat_map(|side| &side.relations);
         let first = relations.filter_map(|relation| relation.columns.first());
-        self.rows.nullable.extend(first.map(|column| column.id));
+        self.statement
+            .rows
+            .nullable
+            .extend(first.map(|column| column.id));
     }
 
     /// A column that is NULL exactly where an outer join found no row of the relation. `None` if that cannot happen.
     fn match_marker(&mut self, relation: &NamedRelation) -> Option<(ColumnId, DataType)> {
         let first = relation.columns.first()?.id;
-        if !self.rows.nullable.contains(&first) {
+        if !self.statement.rows.nullable.contains(&first) {
             return None;
         }
         let is_not_null = |id| {
@@ -510,10 +520,15 @@ impl Binder<'_> {
         {
             return Some((column.id, column.data_type));
         }
-        let known = self.rows.markers.iter().find(|(of, _)| *of == first);
+        let known = self
+            .statement
+            .rows
+            .markers
+            .iter()
+            .find(|(of, _)| *of == first);
         let marker = known.map(|(_, marker)| *marker).unwrap_or_else(|| {
             let marker = self.column_id();
-            self.rows.markers.push((first, marker));
+            self.statement.rows.markers.push((first, marker));
             marker
         });
         Some((marker, DataType::Bool))
@@ -523,7 +538,7 @@ impl Binder<'_> {
     /// whether an outer join found a match. `rel` may include the `WHERE` filter.
     pub(super) fn add_markers(&mut self, rel: &mut Rel) {
         match rel {
-            _ if self.rows.markers.is_empty() => {}
+            _ if self.statement.rows.markers.is_empty() => {}
             Rel::Filter { input, .. } if matches!(**input, Rel::Join { .. }) => {
                 self.add_markers(input)
             }
@@ -535,7 +550,7 @@ impl Binder<'_> {
                 let columns = relation.columns();
                 let is_own =
                     |(first, _): &mut (ColumnId, ColumnId)| columns.iter().any(|c| c.0 == *first);
-                for (_, marker) in self.rows.markers.extract_if(.., is_own) {
+                for (_, marker) in self.statement.rows.markers.extract_if(.., is_own) {
                     let kept = relation.columns().into_iter();
                     let kept = kept.map(|(id, data_type)| (id, Expr::column(id, data_type)));
                     *relation = Rel::Project {
@@ -550,7 +565,7 @@ impl Binder<'_> {
     /// Fails if the whole row of an outer join's nullable side is used where no marker column can be added to detect a
     /// missing match.
     pub(super) fn check_markers(&self) -> Result<()> {
-        match self.rows.markers.is_empty() {
+        match self.statement.rows.markers.is_empty() {
             true => Ok(()),
             false => Err(Failure::unsupported(
                 "the whole row of a relation on the nullable side of an outer join here",

@@ -12,10 +12,14 @@ use nodedb_types::schema::IndexState;
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 use sqlparser::ast;
 
-use super::Binder;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, fold_case};
 use super::permit::Relation;
+use super::routine::statement;
+use super::{
+    Binder, collation, define, history, lock, partition, policy, resolve, system_column, variable,
+    view,
+};
 use crate::catalog_tables;
 
 impl Binder<'_> {
@@ -41,12 +45,12 @@ impl Binder<'_> {
             return self.file(&file.value, alias).map_err(|f| self.at(f, span));
         }
         if schema.is_none()
-            && let Some(at) = self.ctes.iter().rposition(|c| c.name == table)
+            && let Some(at) = self.levels.ctes.iter().rposition(|c| c.name == table)
         {
             return self.cte(at, alias);
         }
         if schema.is_none()
-            && let Some(found) = self.transition_table(&table, alias)?
+            && let Some(found) = variable::transition_table(self, &table, alias)?
         {
             return Ok(found);
         }
@@ -59,36 +63,40 @@ impl Binder<'_> {
         }
         if let Some(collection) = self.context.catalog.collection(&relation) {
             self.check_populated(&collection)?;
-            if let Some(versions) = self.implied_versions(&collection)? {
-                return self.history_of(&collection, (name, alias), &versions);
+            if let Some(versions) = history::implied_versions(self, &collection)? {
+                return history::history_of(self, &collection, (name, alias), &versions);
             }
             let (mut rel, mut relation) = self.collection(collection.clone(), alias)?;
             if let Rel::Scan(scan) = &mut rel {
-                self.add_partitions(scan, &mut relation, is_only)?;
+                partition::add_partitions(self, scan, &mut relation, is_only)?;
             }
-            self.note_relation((name, alias), &collection.name, &mut relation)?;
+            resolve::note_relation(self, (name, alias), &collection.name, &mut relation)?;
             if let Some(scan) = &relation.scan {
                 self.reads(Relation::Table(collection), &scan.columns, false);
             }
-            let rel = self.seen(rel, PolicyCommand::Select)?;
-            if let Some(scan) = relation.scan.as_ref().filter(|_| self.effects.locks_rows) {
-                self.note_lockable_table(scan)?;
+            let rel = policy::seen(self, rel, PolicyCommand::Select)?;
+            if let Some(scan) = relation
+                .scan
+                .as_ref()
+                .filter(|_| self.statement.effects.locks_rows)
+            {
+                lock::note_lockable_table(self, scan)?;
             }
             return Ok((rel, relation));
         }
         if let Some(view) = self.context.catalog.view(&relation) {
-            let (mut rel, mut relation) = self.view(&view, alias)?;
-            if self.effects.locks_rows {
-                self.note_lockable_view(&view, &mut rel);
+            let (mut rel, mut relation) = view::bind(self, &view, alias)?;
+            if self.statement.effects.locks_rows {
+                lock::note_lockable_view(self, &view, &mut rel);
             }
-            self.note_relation((name, alias), &view.name, &mut relation)?;
+            resolve::note_relation(self, (name, alias), &view.name, &mut relation)?;
             let columns: Vec<ColumnId> = relation.columns.iter().map(|c| c.id).collect();
             self.reads(Relation::View(view), &columns, false);
             return Ok((rel, relation));
         }
         if let Some(rows) = catalog_tables::sequence_table(&relation, &self.context.catalog) {
             self.may_read_sequence(&relation)?;
-            self.depend_on(relation.clone());
+            view::depend_on(&mut self.source, relation.clone());
             return self.read_named(&relation, rows, (name, alias));
         }
         match alias.filter(|_| schema.is_none() && ["stream", "topic"].contains(&&*table)) {
@@ -109,7 +117,7 @@ impl Binder<'_> {
         if schema == PG_CATALOG
             && let Some(found) = catalog.system_table(name)
         {
-            return self.system_table(found, alias).map(Some);
+            return policy::system_table(self, found, alias).map(Some);
         }
         let found = match catalog.virtual_table(schema, name) {
             None => catalog_tables::table(schema, name, &**catalog, || self.context.snapshot())?,
@@ -138,7 +146,7 @@ impl Binder<'_> {
         let (rel, mut relation) = self.read_virtual(found, name.to_string(), alias)?;
         // Stored definitions find `pg_catalog` first.
         if name.schema() != PG_CATALOG {
-            self.note_relation((written, alias), name, &mut relation)?;
+            resolve::note_relation(self, (written, alias), name, &mut relation)?;
         }
         Ok((rel, relation))
     }
@@ -150,7 +158,7 @@ impl Binder<'_> {
         alias: &ast::TableAlias,
     ) -> Result<(Rel, NamedRelation)> {
         let name = fold_case(&alias.name);
-        if self.resolver.is_some() {
+        if self.definition.is_resolving() {
             // A table of that name could be created later, and would change the meaning.
             let failure =
                 Failure::unsupported(format!("FROM {} in a definition", kind.to_uppercase()));
@@ -183,7 +191,7 @@ impl Binder<'_> {
     ) -> Result<(Rel, NamedRelation)> {
         let name =
             ast::ObjectName::from(vec![ast::Ident::new(PG_CATALOG), ast::Ident::new(function)]);
-        let found = self.routine_relation(&name, arguments, false, alias)?;
+        let found = statement::routine_relation(self, &name, arguments, false, alias)?;
         found.ok_or_else(|| Failure::internal("a built-in function is missing"))
     }
 
@@ -191,8 +199,9 @@ impl Binder<'_> {
     fn check_populated(&self, table: &Collection) -> Result<()> {
         let is_empty = table.materialized.as_ref().is_some_and(|m| !m.is_populated);
         let name = &table.name;
-        let variables = self.notes.variables.as_ref();
-        let runs = self.effects.is_statement && !variables.is_some_and(|own| own.is_only_checked);
+        let variables = self.statement.variables.in_scope.as_ref();
+        let runs = self.statement.effects.is_statement
+            && !variables.is_some_and(|own| own.is_only_checked);
         if is_empty && runs && !self.who().unrestricted_tables.contains(name) {
             let message = format!("materialized view \"{name}\" has not been populated");
             return Err(
@@ -224,14 +233,15 @@ impl Binder<'_> {
                 data_type: c.data_type.unrounded(),
             })
             .collect();
-        self.relation_id()?;
+        self.statement.relation_id()?;
         for (own, c) in columns.iter().zip(found.table.columns()) {
             if let Some(shown) = c.shown_as {
-                self.catalog_types.insert(own.id, shown);
+                self.statement.columns.catalog_types.insert(own.id, shown);
             }
         }
-        self.reads_catalog = true;
-        self.effects.shows_row_counts |= columns.iter().any(|column| column.name == "n_live_tup");
+        self.statement.reads_catalog = true;
+        self.statement.effects.shows_row_counts |=
+            columns.iter().any(|column| column.name == "n_live_tup");
         let schema = found
             .name
             .split_once('.')
@@ -244,13 +254,19 @@ impl Binder<'_> {
         let mut relation = named(name, columns, alias)?;
         relation.schema = schema.filter(|_| alias.is_none());
         if let Some(oid) = oid {
-            let column = self.new_system_column(super::system_column::TABLEOID);
+            let column = system_column::new_system_column(
+                &mut self.statement,
+                super::system_column::TABLEOID,
+            );
             let value = self.call(
                 "oid",
                 vec![Expr::Constant(oid.into(), nodedb_types::DataType::Int8)],
                 sqlparser::tokenizer::Span::empty(),
             )?;
-            self.merged_values.insert(column.id, value);
+            self.statement
+                .columns
+                .merged_values
+                .insert(column.id, value);
             relation.system.push(column);
         }
         Ok((rel, relation))
@@ -279,7 +295,9 @@ impl Binder<'_> {
 
     /// Resolves a name along the search path to a schema-qualified name. The relation need not exist.
     pub(super) fn relation_name(&self, schema: Option<&str>, name: &str) -> RelationName {
-        catalog_tables::find_relation(&self.path, schema, name, |name| self.is_in_sight(name))
+        catalog_tables::find_relation(&self.source.path, schema, name, |name| {
+            self.is_in_sight(name)
+        })
     }
 
     /// Builds the 42P01 error for an unknown relation, with a suggestion of a similar name.
@@ -332,9 +350,11 @@ impl Binder<'_> {
     pub(super) fn columns_of(&mut self, collection: &Collection) -> Vec<NamedColumn> {
         let named = |c: &nodedb_types::schema::Column| {
             let id = self.column_id();
-            self.catalog_types
+            self.statement
+                .columns
+                .catalog_types
                 .extend(c.shown_as.map(|shown| (id, shown)));
-            self.declare_collation(id, c.collation.as_ref());
+            collation::declare(&mut self.statement, id, c.collation.as_ref());
             NamedColumn {
                 name: c.name.clone(),
                 id,
@@ -353,13 +373,13 @@ impl Binder<'_> {
         self.pin(&collection);
         self.note_owner(&collection.access, &collection.name);
         let (policies, who) = (&collection.policies, self.context.catalog.who());
-        self.effects.hides_rows |= policies.hold_for(&collection.access, &who);
+        self.statement.effects.hides_rows |= policies.hold_for(&collection.access, &who);
         let mut indexes = self.context.catalog.indexes_of(&collection);
         indexes.retain(|index| is_for_scans(index));
         let columns = self.columns_of(&collection);
         let name = alias.map_or_else(|| collection.name.to_string(), |a| fold_case(&a.name));
         let mut scan = Scan {
-            id: self.relation_id()?,
+            id: self.statement.relation_id()?,
             name,
             columns: columns.iter().map(|c| c.id).collect(),
             identity: std::array::from_fn(|_| self.column_id()),
@@ -373,16 +393,16 @@ impl Binder<'_> {
             partitions: None,
             collection: collection.clone(),
         };
-        let width = self.width_in_view(&collection.name, columns.len());
+        let width = view::width_in_view(&mut self.source, &collection.name, columns.len());
         let shown = collection.shown().filter(|(at, _)| *at < width);
         let shown = shown.map(|(at, _)| columns[at].clone());
         let mut relation = named(collection.name.to_string(), shown.collect(), alias)?;
         relation.schema = alias.is_none().then(|| collection.name.schema().to_owned());
         relation.document = collection.document().map(|at| columns[at].id);
         // Names in index expressions are not part of the text that is bound.
-        let resolutions = self.resolutions.take();
-        scan.computed = self.computed_of(&collection, &columns)?;
-        self.resolutions = resolutions;
+        let resolutions = self.definition.take_resolutions();
+        scan.computed = define::computed_of(self, &collection, &columns)?;
+        self.definition.restore_resolutions(resolutions);
         relation.scan = Some(Arc::new(scan.clone()));
         Ok((Rel::Scan(scan), relation))
     }

@@ -43,9 +43,9 @@ const RATCHETS: &[Ratchet] = &[
         keyword: "struct",
         unit: "fields",
         measure: fields,
-        size_max: 45,
+        size_max: 42,
         large: 20,
-        large_count_max: 5,
+        large_count_max: 4,
         fix: "move fields that change together into a struct of their own",
     },
 ];
@@ -56,8 +56,8 @@ const REWRITES_MAX: usize = 9;
 
 /// The largest types, each with the number of files that have an `impl` block of it.
 const IMPL_FILES_MAX: &[(&str, &str, usize)] = &[
-    ("nodedb-query", "Binder", 88),
     ("nodedb-control", "Session", 23),
+    ("nodedb-query", "Binder", 29),
 ];
 
 /// The files outside of the folders `object/` that name a variant of `catalog::object::Kind`.

@@ -114,7 +114,7 @@ pub fn declared_type(written: &TypeName, context: &BindContext<'_>) -> Result<De
             }
             found.data_type
         }
-        TypeName::OfColumn(name) => binder.column_type(name)?,
+        TypeName::OfColumn(name) => column_type(&mut binder, name)?,
     };
     Ok(match data_type.user_name() {
         Some(name) => Declared::Named {
@@ -125,27 +125,25 @@ pub fn declared_type(written: &TypeName, context: &BindContext<'_>) -> Result<De
     })
 }
 
-impl Binder<'_> {
-    /// `table.column%TYPE`.
-    fn column_type(&mut self, name: &ast::ObjectName) -> Result<DataType> {
-        let parts = name_parts(name)?;
-        let Some((column, table @ [_, ..])) = parts.split_last() else {
-            let message = format!("improper %TYPE reference (too few dotted names): {name}");
-            return Err(Failure::new(SqlState::SyntaxError, message));
-        };
-        let table: Vec<ast::Ident> = table.iter().map(|part| (*part).clone()).collect();
-        self.definition.is_view = true;
-        let (_, relation) = self.table(&table.into(), None)?;
-        let column = fold_case(column);
-        let found = relation.columns.iter().find(|known| known.name == column);
-        found.map(|found| found.data_type).ok_or_else(|| {
-            let message = format!(
-                "column \"{column}\" of relation \"{}\" does not exist",
-                relation.name
-            );
-            Failure::new(SqlState::UndefinedColumn, message)
-        })
-    }
+/// `table.column%TYPE`.
+fn column_type(binder: &mut Binder<'_>, name: &ast::ObjectName) -> Result<DataType> {
+    let parts = name_parts(name)?;
+    let Some((column, table @ [_, ..])) = parts.split_last() else {
+        let message = format!("improper %TYPE reference (too few dotted names): {name}");
+        return Err(Failure::new(SqlState::SyntaxError, message));
+    };
+    let table: Vec<ast::Ident> = table.iter().map(|part| (*part).clone()).collect();
+    binder.definition.begin().is_view = true;
+    let (_, relation) = binder.table(&table.into(), None)?;
+    let column = fold_case(column);
+    let found = relation.columns.iter().find(|known| known.name == column);
+    found.map(|found| found.data_type).ok_or_else(|| {
+        let message = format!(
+            "column \"{column}\" of relation \"{}\" does not exist",
+            relation.name
+        );
+        Failure::new(SqlState::UndefinedColumn, message)
+    })
 }
 
 fn add_parameter(
@@ -217,13 +215,13 @@ fn default_text(
 ) -> Result<String> {
     stored_expression(written)?;
     let mut binder = Binder::new(context, &[]);
-    binder.resolver = Some(Resolver::with_every_schema());
+    binder.definition.begin().resolver = Some(Resolver::with_every_schema());
     let value = binder.beside(written)?;
     if value.has_subquery() {
         let message = "cannot use subquery in DEFAULT expression";
         return Err(Failure::new(SqlState::FeatureNotSupported, message));
     }
-    if !binder.parameters.is_empty() {
+    if !binder.statement.parameters.types.is_empty() {
         return Err(Failure::new(
             SqlState::UndefinedParameter,
             "there is no parameter $1",
@@ -240,13 +238,16 @@ fn default_text(
         let message = format!("argument of DEFAULT must be type {declared}, not type {from}");
         return Err(Failure::new(SqlState::DatatypeMismatch, message));
     }
-    routine.requires.routines.extend(binder.routines.named());
-    let reads = binder.reads.into_iter();
+    routine
+        .requires
+        .routines
+        .extend(binder.statement.routines.named());
+    let reads = binder.source.reads.into_iter();
     routine
         .requires
         .relations
         .extend(reads.map(|(name, _)| name));
-    Ok(binder.resolver.unwrap_or_default().edits.text(written))
+    Ok(binder.definition.take_edits().text(written))
 }
 
 fn result_type(
