@@ -8,6 +8,7 @@ order. Slices are squares at random positions, so they are not aligned with tile
 
 Needs `pip install numpy psycopg`, and `tiledb` for the peer, which runs inside this process.
 """
+
 import argparse
 import math
 import os
@@ -35,7 +36,9 @@ def temperatures(side):
 def load(args, server, connection, grid, folder):
     if args.order == "tiles":
         np.save(f"{folder}/grid.npy", grid)
-        subprocess.run([args.ndb, "import", f"{folder}/grid.npy", "--into", "grid", "--url", f"ndb://{server.native}"], check=True)
+        subprocess.run(
+            [args.ndb, "import", f"{folder}/grid.npy", "--into", "grid", "--url", f"ndb://{server.native}"], check=True
+        )
         return
     for first in range(0, args.side, 100):
         with connection.cursor().copy("COPY grid FROM STDIN") as copy:
@@ -106,13 +109,17 @@ def main():
         server = Server(args.ndb, f"{folder}/data", args.cores)
         try:
             connection = psycopg.connect(server.url(), autocommit=True)
-            connection.execute(f"CREATE ARRAY grid DIMS (x INT [0..{last}], y INT [0..{last}]) ATTRS (v FLOAT8) "
-                               f"TILE_EXTENTS ({args.tile}, {args.tile}) WITH (dense = true)")
+            connection.execute(
+                f"CREATE ARRAY grid DIMS (x INT [0..{last}], y INT [0..{last}]) ATTRS (v FLOAT8) "
+                f"TILE_EXTENTS ({args.tile}, {args.tile}) WITH (dense = true)"
+            )
             began = time.monotonic()
             load(args, server, connection, grid, folder)
             print(f"loaded {grid.size:,} cells in {time.monotonic() - began:.0f} s")
             until_idle(server)
-            print(f"{grid.size / server.cpu_seconds():,.0f} cells for each second of the server's CPU time, with the conversion to columns\n")
+            print(
+                f"{grid.size / server.cpu_seconds():,.0f} cells for each second of the server's CPU time, with the conversion to columns\n"
+            )
 
             def ask(box):
                 x, y = box
@@ -121,7 +128,9 @@ def main():
                 sql = "SELECT avg(v) FROM grid WHERE x >= %s AND x < %s AND y >= %s AND y < %s"
                 return connection.execute(sql, [x.start, x.stop, y.start, y.stop]).fetchone()[0]
 
-            print("| mean of | all cells, ms CPU | 1 %, ms CPU | share | all cells, ms | 1 %, ms |\n|---|---|---|---|---|---|")
+            print(
+                "| mean of | all cells, ms CPU | 1 %, ms CPU | share | all cells, ms | 1 %, ms |\n|---|---|---|---|---|---|"
+            )
             compare("NodeDB", server.cpu_seconds, ask, args, grid)
             connection.close()
         finally:

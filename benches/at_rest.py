@@ -9,6 +9,7 @@ demo is `ndb demo` on a fresh directory, once built. The rows on disk are a mill
 key, an INT and 60 random letters, loaded by psql in four COPY statements; the server is stopped
 then, which makes a checkpoint.
 """
+
 import argparse
 import os
 import random
@@ -29,7 +30,7 @@ TICK = os.sysconf("SC_CLK_TCK")
 
 def ticks(pid):
     text = open(f"/proc/{pid}/stat").read()
-    return sum(map(int, text[text.rindex(")") + 2:].split()[11:13]))
+    return sum(map(int, text[text.rindex(")") + 2 :].split()[11:13]))
 
 
 def rows_on_disk(binary, folder):
@@ -39,12 +40,15 @@ def rows_on_disk(binary, folder):
     subprocess.run([*psql, "CREATE TABLE t (id BIGINT PRIMARY KEY, n INT, s TEXT)"], check=True)
     letters = random.Random(1)
     for part in range(4):
-        rows = (f"{i}\t{letters.randrange(1 << 31)}\t{''.join(letters.choices(string.ascii_letters, k=60))}\n"
-                for i in range(part * 250_000, (part + 1) * 250_000))
+        rows = (
+            f"{i}\t{letters.randrange(1 << 31)}\t{''.join(letters.choices(string.ascii_letters, k=60))}\n"
+            for i in range(part * 250_000, (part + 1) * 250_000)
+        )
         subprocess.run([*psql, "COPY t FROM STDIN"], input="".join(rows), text=True, check=True)
     server.stop()
-    size = {at: sum(os.stat(f"{at}/{name}").st_blocks * 512 for name in names) / 1e6
-            for at, _, names in os.walk(folder)}
+    size = {
+        at: sum(os.stat(f"{at}/{name}").st_blocks * 512 for name in names) / 1e6 for at, _, names in os.walk(folder)
+    }
     return size[f"{folder}/store"], sum(size.values())
 
 
@@ -75,11 +79,21 @@ def main():
         rows.append((f"processor, idle, {args.seconds:.0f} s", f"{share * 100:.2f} %", "1 %"))
         server.stop()
         begin = time.perf_counter()
-        subprocess.run([args.ndb, "demo", "--data-dir", f"{folder}/demo"], check=True, stdin=subprocess.DEVNULL,
-                       stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        subprocess.run(
+            [args.ndb, "demo", "--data-dir", f"{folder}/demo"],
+            check=True,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        )
         rows.append(("`ndb demo`, 2,000 packages", f"{time.perf_counter() - begin:.1f} s", "20 s"))
-        rows.append(("a million rows on disk; with the log", "{:.0f} MB; {:.0f} MB".format(
-            *rows_on_disk(args.ndb, f"{folder}/rows")), "180 MB"))
+        rows.append(
+            (
+                "a million rows on disk; with the log",
+                "{:.0f} MB; {:.0f} MB".format(*rows_on_disk(args.ndb, f"{folder}/rows")),
+                "180 MB",
+            )
+        )
     finally:
         shutil.rmtree(folder, ignore_errors=True)
     print("| what | figure | goal, below |")

@@ -8,6 +8,7 @@ COPY, asked, changed, and asked again after kill -9. Every answer is compared wi
 are the time of each step and the most memory that the server has had. The exit status is 1 when an answer is
 wrong or that memory is above the limit. Needs psycopg, pyarrow and numpy.
 """
+
 import argparse
 import os
 import re
@@ -27,10 +28,12 @@ os.environ["PGSSLMODE"] = "disable"
 
 TABLE = """CREATE TABLE p (id BIGINT PRIMARY KEY, rank BIGINT, body TEXT, location GEOMETRY, embedding VECTOR(384))
 WITH (engine = '{}')"""
-INDEXES = ["CREATE INDEX ON p (rank)",
-           "CREATE INDEX ON p USING fulltext (body) WITH (analyzer = 'simple')",
-           "CREATE INDEX ON p USING rtree (location)",
-           "CREATE INDEX ON p USING hnsw (embedding vector_l2_ops)"]
+INDEXES = [
+    "CREATE INDEX ON p (rank)",
+    "CREATE INDEX ON p USING fulltext (body) WITH (analyzer = 'simple')",
+    "CREATE INDEX ON p USING rtree (location)",
+    "CREATE INDEX ON p USING hnsw (embedding vector_l2_ops)",
+]
 WORD = "chess"
 # The keys of a COPY stay in memory until it ends.
 COPY_ROWS = 100_000
@@ -51,21 +54,24 @@ class Rows:
         self.vectors = random.standard_normal((count, 384), np.float32)
         self.vectors *= 0.01
         for first in range(0, count, len(base)):
-            self.vectors[first:first + len(base)] += base[:count - first]
+            self.vectors[first : first + len(base)] += base[: count - first]
         self.has_word = np.resize([WORD in re.findall(r"[^\W_]+", text.lower()) for text in self.texts], count)
 
     def load(self, connection):
         for first in range(0, len(self.ids), COPY_ROWS):
-            self.copy(connection, self.ids[first:first + COPY_ROWS])
+            self.copy(connection, self.ids[first : first + COPY_ROWS])
 
     def copy(self, connection, ids):
         with connection.cursor().copy("COPY p FROM STDIN (FORMAT binary)") as copy:
             pieces = [b"PGCOPY\n\xff\r\n\0" + bytes(8)]
             for n in ids.tolist():
                 text = f"{self.texts[n % len(self.texts)]} row{n}".encode()
-                pieces += [struct.pack(">hiqiqi", 5, 8, n, 8, self.ranks[n], len(text)), text,
-                           struct.pack(">iBIddihh", 21, 0, 1, *self.places[n], 1540, 384, 0),
-                           self.vectors[n].astype(">f4").tobytes()]
+                pieces += [
+                    struct.pack(">hiqiqi", 5, 8, n, 8, self.ranks[n], len(text)),
+                    text,
+                    struct.pack(">iBIddihh", 21, 0, 1, *self.places[n], 1540, 384, 0),
+                    self.vectors[n].astype(">f4").tobytes(),
+                ]
                 if len(pieces) > 200:
                     copy.write(b"".join(pieces))
                     pieces = []
@@ -80,6 +86,7 @@ class Rows:
 
     def questions(self):
         """Name, what follows `SELECT id FROM p`, and the right answer."""
+
         def first(order, allowed=True, count=10):
             ids = self.ids[self.alive & allowed]
             return ids[np.argsort(order[ids], kind="stable")][:count].tolist()
@@ -90,18 +97,26 @@ class Rows:
         nearest = f"ORDER BY embedding <-> '{probe.tolist()}' LIMIT 10"
         centre = "'POINT(50 50)'::geometry"
         return [
-            ("a range", "WHERE rank BETWEEN 20000 AND 20099 ORDER BY id",
-             first(self.ids, self.ranks // 100 == 200, None)),
+            (
+                "a range",
+                "WHERE rank BETWEEN 20000 AND 20099 ORDER BY id",
+                first(self.ids, self.ranks // 100 == 200, None),
+            ),
             ("the first ten in an order", "ORDER BY rank LIMIT 10", first(self.ranks)),
-            ("a rare word", "WHERE text_match(body, 'row777')",
-             first(self.ids, (self.ids == 777) & (self.alive.all() | (self.ranks >= 15000)))),
+            (
+                "a rare word",
+                "WHERE text_match(body, 'row777')",
+                first(self.ids, (self.ids == 777) & (self.alive.all() | (self.ranks >= 15000))),
+            ),
             ("a word", f"WHERE text_match(body, '{WORD}') ORDER BY id", first(self.ids, self.has_word, None)),
             ("a circle", f"WHERE ST_DWithin(location, {centre}, 1) ORDER BY id", first(self.ids, away <= 1, None)),
             ("nearest places", f"ORDER BY location <-> {centre} LIMIT 10", first(away)),
             ("nearest vectors", nearest, first(far)),
-            ("word, circle and nearest vectors",
-             f"WHERE text_match(body, '{WORD}') AND ST_DWithin(location, {centre}, 20) {nearest}",
-             first(far, self.has_word & (away <= 20))),
+            (
+                "word, circle and nearest vectors",
+                f"WHERE text_match(body, '{WORD}') AND ST_DWithin(location, {centre}, 20) {nearest}",
+                first(far, self.has_word & (away <= 20)),
+            ),
         ]
 
 
@@ -113,8 +128,7 @@ class Run:
     def start(self):
         settings = ["--memory", f"{self.args.memory_mb}MB", *self.args.serve_args.split()]
         self.server = Server(self.args.ndb, f"{self.folder}/data", options=settings)
-        self.connection = psycopg.connect(self.server.url(role="bench"),
-                                          autocommit=True)
+        self.connection = psycopg.connect(self.server.url(role="bench"), autocommit=True)
         self.connection.execute("SET vector_recall = 1")
 
     def step(self, name, work, expected=None):

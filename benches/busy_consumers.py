@@ -58,7 +58,9 @@ def main():
             processors.append((event_worker_seconds(server.pid) - before) / options.seconds)
             server.sql("ALTER CONSUMER work.spin PAUSE")
     alone, beside, processors = map(statistics.median, (alone, beside, processors))
-    print(f"p99 of point selects: {alone:.3f} ms alone, {beside:.3f} ms beside the trigger ({beside / alone:.2f} times)")
+    print(
+        f"p99 of point selects: {alone:.3f} ms alone, {beside:.3f} ms beside the trigger ({beside / alone:.2f} times)"
+    )
     print(f"the event workers used {processors:.2f} processors")
 
 

@@ -38,10 +38,12 @@ class TimedConnection:
 
     def fill(self):
         for n in range(len(inspect(self.connection).get_table_names()), TABLES):
-            self.connection.execute(text(
-                f"CREATE TABLE t{n} (id serial PRIMARY KEY, other int REFERENCES t{n // 2}, name varchar(40) NOT NULL UNIQUE, "
-                "at timestamptz DEFAULT now(), price numeric(8, 2) CHECK (price > 0), tags text[], more jsonb, done boolean)"
-            ))
+            self.connection.execute(
+                text(
+                    f"CREATE TABLE t{n} (id serial PRIMARY KEY, other int REFERENCES t{n // 2}, name varchar(40) NOT NULL UNIQUE, "
+                    "at timestamptz DEFAULT now(), price numeric(8, 2) CHECK (price > 0), tags text[], more jsonb, done boolean)"
+                )
+            )
         self.connection.execute(text("ANALYZE"))
 
     def milliseconds(self, query):

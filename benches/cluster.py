@@ -11,6 +11,7 @@ what the replicas still do in the two seconds after a run.
 With --before it compares a single node of two builds instead. Needs the programs of PostgreSQL 15; run as root it
 starts PostgreSQL as the user `postgres`.
 """
+
 import argparse
 import contextlib
 import re
@@ -74,7 +75,9 @@ def run(server, seconds):
     """Inserts per second, by the clock and by the CPU time of all servers."""
     before = sum(map(cpu_seconds, server.pids))
     command = [pg_tool("pgbench"), *address(server), "-n", "-M", "prepared", "-f", "-", "-c", str(CLIENTS), "-j", "2"]
-    result = subprocess.run([*command, "-T", str(seconds), server.database], input=INSERT, capture_output=True, text=True)
+    result = subprocess.run(
+        [*command, "-T", str(seconds), server.database], input=INSERT, capture_output=True, text=True
+    )
     if result.returncode:
         raise SystemExit(f"{server.name}: {result.stderr[-1000:]}")
     time.sleep(AFTER_RUN_S)
@@ -98,12 +101,18 @@ def main():
         for server in servers:
             psql(server, "CREATE TABLE bench_insert (id BIGINT PRIMARY KEY, payload TEXT NOT NULL)")
         pairs = [[run(server, args.seconds) for server in servers] for _ in range(args.pairs)]
-    print(f"| durable inserts, {CLIENTS} connections | {servers[0].name} | {servers[1].name} | ratio | range of the pairs |")
+    print(
+        f"| durable inserts, {CLIENTS} connections | {servers[0].name} | {servers[1].name} | ratio | range of the pairs |"
+    )
     print("|---|---|---|---|---|")
     for place, title in enumerate(["per second", "per CPU second"]):
         own, other = ([figures[place] for figures in runs] for runs in zip(*pairs))
         ratios = [a / b for a, b in zip(own, other)]
-        cells = [f"{statistics.median(own):,.0f}", f"{statistics.median(other):,.0f}", f"{statistics.median(ratios):.2f} ×"]
+        cells = [
+            f"{statistics.median(own):,.0f}",
+            f"{statistics.median(other):,.0f}",
+            f"{statistics.median(ratios):.2f} ×",
+        ]
         print(f"| {title} | {' | '.join(cells)} | {min(ratios):.2f} to {max(ratios):.2f} |")
 
 

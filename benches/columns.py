@@ -9,6 +9,7 @@ is that of all threads and processes.
 Needs `pip install duckdb psycopg`; for PostgreSQL initdb and postgres of version 15. As root it starts PostgreSQL as the
 user `postgres`.
 """
+
 import argparse
 import math
 import os
@@ -24,8 +25,10 @@ from peer_postgres import MeasuredServer, cpu_seconds, measured_postgres
 
 # CPU time has ticks of 10 ms, so a question is repeated for so many seconds in one measurement.
 SECONDS_MIN = 0.5
-COLUMNS = ("ts timestamp, qname text, qtype text, rcode text, resolver text, client_ip text, cached boolean, "
-           "elapsed_ms double precision")
+COLUMNS = (
+    "ts timestamp, qname text, qtype text, rcode text, resolver text, client_ip text, cached boolean, "
+    "elapsed_ms double precision"
+)
 QUESTIONS = [
     ("filtered count", "SELECT count(*) FROM t WHERE elapsed_ms > 40"),
     ("count of ten minutes", "SELECT count(*) FROM t WHERE ts >= '2023-11-15 03:00:00' AND ts < '2023-11-15 03:10:00'"),
@@ -46,8 +49,9 @@ class Client:
 
     def __init__(self, server):
         self.server, self.name = server, server.name
-        self.connection = psycopg.connect(host="127.0.0.1", port=server.port, user=server.user,
-                                          dbname=server.database, autocommit=True)
+        self.connection = psycopg.connect(
+            host="127.0.0.1", port=server.port, user=server.user, dbname=server.database, autocommit=True
+        )
 
     def cpu(self):
         return cpu_seconds(self.server.pid)
@@ -96,7 +100,9 @@ def are_same(rows, others):
     """Floating-point numbers may differ in their last digits, as they are added up in another order."""
     return len(rows) == len(others) and all(
         math.isclose(one, other, rel_tol=1e-9) if isinstance(one, float) else one == other
-        for row, other_row in zip(rows, others) for one, other in zip(row, other_row))
+        for row, other_row in zip(rows, others)
+        for one, other in zip(row, other_row)
+    )
 
 
 def compare(own, peer, rounds):
@@ -110,8 +116,10 @@ def compare(own, peer, rounds):
                 raise SystemExit(f"other answers than {peer.name}'s: {text}")
             runs.append([pair[0][0], pair[1][0], pair[0][1], pair[1][1]])
         cpu, peer_cpu, took, peer_took = (statistics.median(column) * 1000 for column in zip(*runs))
-        print(f"| {title} | {cpu:.0f} | {peer_cpu:.0f} | {cpu / peer_cpu:.2f} | {took:.0f} | {peer_took:.0f} |",
-              flush=True)
+        print(
+            f"| {title} | {cpu:.0f} | {peer_cpu:.0f} | {cpu / peer_cpu:.2f} | {took:.0f} | {peer_took:.0f} |",
+            flush=True,
+        )
 
 
 def loaded(peer, path, *options):

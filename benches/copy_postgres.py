@@ -11,6 +11,7 @@ and with the three seconds after it, in which a server may finish what it has pu
 Needs initdb, postgres and psql of PostgreSQL 15; run as root it starts PostgreSQL as the user
 `postgres`, which it must not run as root itself.
 """
+
 import argparse
 import os
 import random
@@ -54,8 +55,21 @@ def load(server, path, options):
     time.sleep(AFTERWARDS)
     before, began = cpu_seconds(server.pid), time.monotonic()
     with open(path, "rb") as file:
-        subprocess.run([pg_tool("psql"), *address(server), "-d", server.database, "-q", "-v", "ON_ERROR_STOP=1",
-                        "-c", f"COPY load FROM STDIN{options}"], check=True, stdin=file)
+        subprocess.run(
+            [
+                pg_tool("psql"),
+                *address(server),
+                "-d",
+                server.database,
+                "-q",
+                "-v",
+                "ON_ERROR_STOP=1",
+                "-c",
+                f"COPY load FROM STDIN{options}",
+            ],
+            check=True,
+            stdin=file,
+        )
     took, cpu = time.monotonic() - began, cpu_seconds(server.pid) - before
     time.sleep(AFTERWARDS)
     return took, cpu, cpu_seconds(server.pid) - before

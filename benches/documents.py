@@ -10,6 +10,7 @@ processes of a server, also in the second after the statement, in which it may f
 Needs initdb, postgres and psql of PostgreSQL 15 and `pip install psycopg pyarrow`; run as root it starts PostgreSQL as the user
 `postgres`, which it must not run as root itself.
 """
+
 import argparse
 import json
 import os
@@ -28,16 +29,31 @@ AFTERWARDS = 1
 LEFT_OUT = ("embedding", "location", "lat", "lon")
 # What is asked; {n} is another number in each round.
 QUESTIONS = [
-    ("filter on an indexed field", "SELECT name FROM docs WHERE tenant_id = {n}",
-     "SELECT doc->>'name' FROM docs WHERE doc @> '{{\"tenant_id\": {n}}}'"),
-    ("… counted", "SELECT count(*) FROM docs WHERE tenant_id = {n}",
-     "SELECT count(*) FROM docs WHERE doc @> '{{\"tenant_id\": {n}}}'"),
-    ("filter on a field without index", "SELECT count(*) FROM docs WHERE section = 'net'",
-     "SELECT count(*) FROM docs WHERE doc->>'section' = 'net'"),
-    ("range on a field without index", "SELECT count(*) FROM docs WHERE installed_kib > 1000{n}",
-     "SELECT count(*) FROM docs WHERE (doc->>'installed_kib')::numeric > 1000{n}"),
-    ("update by path of what a filter finds", "UPDATE docs SET seen.round = {n} WHERE tenant_id = {n}",
-     "UPDATE docs SET doc = jsonb_set(doc, '{{seen}}', '{{\"round\": {n}}}') WHERE doc @> '{{\"tenant_id\": {n}}}'"),
+    (
+        "filter on an indexed field",
+        "SELECT name FROM docs WHERE tenant_id = {n}",
+        "SELECT doc->>'name' FROM docs WHERE doc @> '{{\"tenant_id\": {n}}}'",
+    ),
+    (
+        "… counted",
+        "SELECT count(*) FROM docs WHERE tenant_id = {n}",
+        "SELECT count(*) FROM docs WHERE doc @> '{{\"tenant_id\": {n}}}'",
+    ),
+    (
+        "filter on a field without index",
+        "SELECT count(*) FROM docs WHERE section = 'net'",
+        "SELECT count(*) FROM docs WHERE doc->>'section' = 'net'",
+    ),
+    (
+        "range on a field without index",
+        "SELECT count(*) FROM docs WHERE installed_kib > 1000{n}",
+        "SELECT count(*) FROM docs WHERE (doc->>'installed_kib')::numeric > 1000{n}",
+    ),
+    (
+        "update by path of what a filter finds",
+        "UPDATE docs SET seen.round = {n} WHERE tenant_id = {n}",
+        "UPDATE docs SET doc = jsonb_set(doc, '{{seen}}', '{{\"round\": {n}}}') WHERE doc @> '{{\"tenant_id\": {n}}}'",
+    ),
 ]
 
 
@@ -61,8 +77,21 @@ def measured(server, run):
 
 def copy(server, target, path):
     with open(path, "rb") as file:
-        subprocess.run([pg_tool("psql"), *address(server), "-d", server.database, "-q", "-v", "ON_ERROR_STOP=1",
-                        "-c", f"COPY {target} FROM STDIN"], check=True, stdin=file)
+        subprocess.run(
+            [
+                pg_tool("psql"),
+                *address(server),
+                "-d",
+                server.database,
+                "-q",
+                "-v",
+                "ON_ERROR_STOP=1",
+                "-c",
+                f"COPY {target} FROM STDIN",
+            ],
+            check=True,
+            stdin=file,
+        )
 
 
 def main():
@@ -82,12 +111,18 @@ def main():
             psql(own, "CREATE INDEX ON docs (tenant_id)")
             psql(peer, "CREATE TABLE docs (doc jsonb)")
             psql(peer, "CREATE INDEX ON docs USING gin (doc)")
-            loads = [measured(own, lambda: copy(own, "docs (document)", path)),
-                     measured(peer, lambda: copy(peer, "docs", path))]
+            loads = [
+                measured(own, lambda: copy(own, "docs (document)", path)),
+                measured(peer, lambda: copy(peer, "docs", path)),
+            ]
         psql(peer, "VACUUM ANALYZE docs")
         # A new connection costs PostgreSQL more than some of the statements.
-        connections = [psycopg.connect(host="127.0.0.1", port=server.port, user=server.user, dbname=server.database,
-                                       autocommit=True) for server in servers]
+        connections = [
+            psycopg.connect(
+                host="127.0.0.1", port=server.port, user=server.user, dbname=server.database, autocommit=True
+            )
+            for server in servers
+        ]
         print("| statement | NodeDB, s CPU | PostgreSQL, s CPU | ratio | ratio of times |")
         print("|---|---|---|---|---|")
         (took, cpu), (peer_took, peer_cpu) = loads
@@ -97,8 +132,10 @@ def main():
             for n in range(1, args.rounds + 1):
                 # Several times, since the clock of CPU time has ticks of 10 ms.
                 times = range(5)
-                pair = [measured(server, lambda: [connection.execute(text.format(n=n + 10 * k)) for k in times])
-                        for server, connection, text in zip(servers, connections, (ours, theirs))]
+                pair = [
+                    measured(server, lambda: [connection.execute(text.format(n=n + 10 * k)) for k in times])
+                    for server, connection, text in zip(servers, connections, (ours, theirs))
+                ]
                 runs.append([part for one in pair for part in one])
             took, cpu, peer_took, peer_cpu = (statistics.median(column) / 5 for column in zip(*runs))
             ratio = peer_cpu / max(cpu, 0.002)

@@ -7,6 +7,7 @@ is a numpy file of unit vectors with 384 dimensions, in random order.
     pip install onnxruntime 'tokenizers<0.23' huggingface_hub numpy
     python3 benches/embed_sentences.py sentences.txt sentences.npy [--count 101000]
 """
+
 import argparse
 import itertools
 import os
@@ -29,7 +30,9 @@ def main():
     parser.add_argument("sentences")
     parser.add_argument("output")
     parser.add_argument("--count", type=int, default=101_000)
-    parser.add_argument("--characters", type=int, default=80, help="longer lines are left out; the time grows with the length")
+    parser.add_argument(
+        "--characters", type=int, default=80, help="longer lines are left out; the time grows with the length"
+    )
     parser.add_argument("--weights", default="onnx/model_quantized.onnx", help="or onnx/model.onnx")
     args = parser.parse_args()
     with open(args.sentences) as file:

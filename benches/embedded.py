@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
 """Reads by key from Python: an embedded node and the module sqlite3 in turn. The figures are medians of the rounds.
 
-    cargo build --release -p nodedb-ffi --features library
-    NODEDB_LIBRARY=target/release/libnodedb.so python3 benches/embedded.py [--rows 10000] [--reads 5000] [--rounds 5]
+cargo build --release -p nodedb-ffi --features library
+NODEDB_LIBRARY=target/release/libnodedb.so python3 benches/embedded.py [--rows 10000] [--reads 5000] [--rounds 5]
 """
+
 import argparse
 import random
 import sqlite3

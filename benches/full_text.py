@@ -14,6 +14,7 @@ includes the call from Python, which the last line shows.
 
 The file has one JSON object on each line, with `title` and `body`.
 """
+
 import argparse
 import itertools
 import json
@@ -31,8 +32,10 @@ from harness import Server
 K = 10
 # The filter admits one of so many groups.
 GROUPS = 100
-STOP_WORDS = set("a an and are as at be but by for if in into is it no not of on or such that the their then there "
-                 "these they this to was will with".split())
+STOP_WORDS = set(
+    "a an and are as at be but by for if in into is it no not of on or such that the their then there "
+    "these they this to was will with".split()
+)
 WORKLOADS = [("OR", " OR ", False), ("AND", " AND ", False), ("OR, filter of 1 %", " OR ", True)]
 
 
@@ -60,15 +63,19 @@ class FullTextIndex:
             time.sleep(0.5)
 
     def search(self, table, queries, is_filtered, explain=""):
-        sql = (f"{explain}SELECT id, bm25_score({table}, %(q)s) AS score FROM {table} WHERE text_match({table}, %(q)s) "
-               f"{'AND grp = 7 ' * is_filtered}ORDER BY score DESC LIMIT {K}")
+        sql = (
+            f"{explain}SELECT id, bm25_score({table}, %(q)s) AS score FROM {table} WHERE text_match({table}, %(q)s) "
+            f"{'AND grp = 7 ' * is_filtered}ORDER BY score DESC LIMIT {K}"
+        )
         return [[row[0] for row in self.db.execute(sql, {"q": query}, prepare=not explain)] for query in queries]
 
     def work(self, queries, is_filtered):
         """The mean of the rows that match, and of those that get a score."""
         plans = self.search("docs", queries, is_filtered, "EXPLAIN ANALYZE ")
         counts = re.findall(r"bm25 of (\d+) rows(?: \((\d+) scored)?", str(plans))
-        return sum(int(rows) for rows, _ in counts) / len(queries), sum(int(some or rows) for rows, some in counts) / len(queries)
+        return sum(int(rows) for rows, _ in counts) / len(queries), sum(
+            int(some or rows) for rows, some in counts
+        ) / len(queries)
 
 
 class Tantivy:
@@ -102,7 +109,9 @@ class Tantivy:
 def draw_queries(documents, count):
     draw, queries = random.Random(1), []
     while len(queries) < count:
-        words = [word for word in re.findall("[a-z]{2,}", draw.choice(documents)["body"].lower()) if word not in STOP_WORDS]
+        words = [
+            word for word in re.findall("[a-z]{2,}", draw.choice(documents)["body"].lower()) if word not in STOP_WORDS
+        ]
         words = list(dict.fromkeys(draw.choices(words, k=draw.randint(2, 4)))) if words else []
         if len(words) > 1:
             queries.append(words)
@@ -118,22 +127,34 @@ def microseconds(cpu, work):
 
 def report(ours, peer, words, rounds):
     print(f"Build: NodeDB {ours.build_seconds:.1f} s, tantivy {peer.build_seconds:.1f} s of CPU time\n")
-    print("| top 10 | NodeDB, µs | on ten rows, µs | net, µs | tantivy, µs | net / tantivy | matches | scored | same rows |")
+    print(
+        "| top 10 | NodeDB, µs | on ten rows, µs | net, µs | tantivy, µs | net / tantivy | matches | scored | same rows |"
+    )
     print("|---|---|---|---|---|---|---|---|---|")
     for name, operator, is_filtered in WORKLOADS:
         queries = [operator.join(query) for query in words]
         parsed = [peer.parse(query, is_filtered) for query in queries]
         pairs = list(zip(ours.search("docs", queries, is_filtered), peer.ids(parsed)))
         same = sum(len(set(a) & set(b)) for a, b in pairs) / max(sum(len(b) for _, b in pairs), 1)
-        times = [(microseconds(ours.cpu, lambda: ours.search("docs", queries, is_filtered)),
-                  microseconds(ours.cpu, lambda: ours.search("tiny", queries, is_filtered)),
-                  microseconds(time.process_time, lambda: peer.search(parsed))) for _ in range(rounds)]
+        times = [
+            (
+                microseconds(ours.cpu, lambda: ours.search("docs", queries, is_filtered)),
+                microseconds(ours.cpu, lambda: ours.search("tiny", queries, is_filtered)),
+                microseconds(time.process_time, lambda: peer.search(parsed)),
+            )
+            for _ in range(rounds)
+        ]
         whole, tiny, theirs = map(statistics.median, zip(*times))
         matches, scored = ours.work(queries[:100], is_filtered)
-        print(f"| {name} | {whole:.0f} | {tiny:.0f} | {whole - tiny:.0f} | {theirs:.0f} | {(whole - tiny) / theirs:.1f} "
-              f"| {matches:.0f} | {scored:.0f} | {same:.0%} |", flush=True)
+        print(
+            f"| {name} | {whole:.0f} | {tiny:.0f} | {whole - tiny:.0f} | {theirs:.0f} | {(whole - tiny) / theirs:.1f} "
+            f"| {matches:.0f} | {scored:.0f} | {same:.0%} |",
+            flush=True,
+        )
     nothing = [peer.parse("qqqqqq", False)] * 1000
-    print(f"\ntantivy takes {microseconds(time.process_time, lambda: peer.search(nothing)):.0f} µs for a word that no document has.")
+    print(
+        f"\ntantivy takes {microseconds(time.process_time, lambda: peer.search(nothing)):.0f} µs for a word that no document has."
+    )
 
 
 def main():
@@ -150,7 +171,12 @@ def main():
     with tempfile.TemporaryDirectory() as directory:
         server = Server(arguments.ndb, f"{directory}/data", arguments.cores)
         try:
-            report(FullTextIndex(server, documents), Tantivy(documents), draw_queries(documents, arguments.queries), arguments.rounds)
+            report(
+                FullTextIndex(server, documents),
+                Tantivy(documents),
+                draw_queries(documents, arguments.queries),
+                arguments.rounds,
+            )
         finally:
             server.kill()
 

@@ -15,6 +15,7 @@ the rounds, and all answers are compared.
 
 Needs initdb and postgres of PostgreSQL 15, and `pip install psycopg numpy igraph`; for --kuzu also `kuzu`.
 """
+
 import argparse
 import functools
 import os
@@ -34,7 +35,9 @@ from peer_postgres import MeasuredServer, cpu_seconds, measured_postgres
 # The clock of a process ticks every 10 ms, so short work is repeated for this long.
 MEASURED_S_MIN = 0.5
 
-NEIGHBOURS = "SELECT count(DISTINCT id) FROM GRAPH_TABLE (g MATCH (a WHERE a.id = %(start)s)-[]->{1,HOPS}(b) COLUMNS (b.id))"
+NEIGHBOURS = (
+    "SELECT count(DISTINCT id) FROM GRAPH_TABLE (g MATCH (a WHERE a.id = %(start)s)-[]->{1,HOPS}(b) COLUMNS (b.id))"
+)
 SHORTEST = """SELECT hops FROM GRAPH_TABLE (g
     MATCH p = ANY SHORTEST (a WHERE a.id = %(start)s)-[]->+(b WHERE b.id = %(target)s) COLUMNS (path_length(p) AS hops))"""
 
@@ -130,7 +133,10 @@ def pagerank(options, clock, db, keys, edges):
     own = lambda: [row[0] for row in db.execute("SELECT key FROM pagerank('g') ORDER BY rank DESC LIMIT 10")]
     (ours, theirs), _ = in_turn([(clock, own), (time.process_time, peer)], options.rounds)
     print("| | NodeDB | igraph | ratio |\n|---|---|---|---|")
-    print(f"| PageRank, reading included | {ours * 1000:.0f} ms | {theirs * 1000:.0f} ms | {ours / theirs:.2f} |\n", flush=True)
+    print(
+        f"| PageRank, reading included | {ours * 1000:.0f} ms | {theirs * 1000:.0f} ms | {ours / theirs:.2f} |\n",
+        flush=True,
+    )
 
 
 def draw_pairs(count, vertices, pairs, keys, random):
@@ -158,7 +164,9 @@ def main():
     key_type = "text" if options.text_keys else "bigint"
     keys = [f"vertex-{n}" if options.text_keys else n for n in range(vertices)]
     edges = [(keys[a], keys[b]) for a, b in pairs]
-    print(f"{vertices} vertices, {len(edges)} edges, largest degree {np.bincount(np.ravel(pairs)).max()}, {key_type} keys\n")
+    print(
+        f"{vertices} vertices, {len(edges)} edges, largest degree {np.bincount(np.ravel(pairs)).max()}, {key_type} keys\n"
+    )
     servers = [MeasuredServer(options.ndb)]
     clock = lambda server: functools.partial(cpu_seconds, server.pid)
     try:
@@ -171,19 +179,34 @@ def main():
         folder = tempfile.TemporaryDirectory(prefix="peer-kuzu-")
         kuzu = options.kuzu and load_kuzu(folder.name, options.text_keys, keys, edges)
         starts = draw_pairs(options.starts, vertices, pairs, keys, random)
-        questions = [(f"distinct neighbours within {n}", n, NEIGHBOURS, PG_NEIGHBOURS, KUZU_NEIGHBOURS) for n in (1, 2, 3)]
-        print(f"| {len(starts)} starts | mean answer | NodeDB | PostgreSQL (slower form) | ratio | Kùzu |\n|---|---|---|---|---|---|")
+        questions = [
+            (f"distinct neighbours within {n}", n, NEIGHBOURS, PG_NEIGHBOURS, KUZU_NEIGHBOURS) for n in (1, 2, 3)
+        ]
+        print(
+            f"| {len(starts)} starts | mean answer | NodeDB | PostgreSQL (slower form) | ratio | Kùzu |\n|---|---|---|---|---|---|"
+        )
         for name, hops, sql, forms, cypher in questions + [("shortest path", 0, SHORTEST, PG_SHORTEST, KUZU_SHORTEST)]:
             filled = lambda text: text.replace("HOPS", str(hops)).replace("KEY", key_type)
             ask = lambda db, text: lambda: [db.execute(filled(text), one, prepare=True).fetchone()[0] for one in starts]
-            contenders = [(clock(servers[0]), ask(own, sql))] + [(clock(servers[1]), ask(theirs, form)) for form in forms]
+            contenders = [(clock(servers[0]), ask(own, sql))] + [
+                (clock(servers[1]), ask(theirs, form)) for form in forms
+            ]
             if kuzu:
                 used = [{k: v for k, v in one.items() if f"${k}" in cypher} for one in starts]
-                contenders.append((time.process_time, lambda: [kuzu.execute(filled(cypher), one).get_next()[0] for one in used]))
+                contenders.append(
+                    (time.process_time, lambda: [kuzu.execute(filled(cypher), one).get_next()[0] for one in used])
+                )
             times, answers = in_turn(contenders, options.rounds)
             ours, (best, other) = times[0] * 1000, sorted(seconds * 1000 for seconds in times[1:3])
             last = f"{times[3] * 1000:.0f} ms" if kuzu else ""
-            cells = [name, f"{statistics.mean(answers):.1f}", f"{ours:.0f} ms", f"{best:.0f} ms ({other:.0f} ms)", f"{ours / best:.2f}", last]
+            cells = [
+                name,
+                f"{statistics.mean(answers):.1f}",
+                f"{ours:.0f} ms",
+                f"{best:.0f} ms ({other:.0f} ms)",
+                f"{ours / best:.2f}",
+                last,
+            ]
             print(f"| {' | '.join(cells)} |", flush=True)
     finally:
         for server in servers:

@@ -9,6 +9,7 @@ all threads of a server, with the three seconds after the last batch.
 
     python3 benches/line_protocol.py --ndb target/release/ndb --lines telemetry.lp [--runs 5]
 """
+
 import argparse
 import http.client
 import itertools
@@ -49,7 +50,7 @@ def ask(server, sql):
 
 
 def tables(server):
-    return [name for name, in ask(server, "SELECT quote_ident(tablename) FROM pg_tables WHERE schemaname = 'public'")]
+    return [name for (name,) in ask(server, "SELECT quote_ident(tablename) FROM pg_tables WHERE schemaname = 'public'")]
 
 
 def measure(what, server, batches):
@@ -75,7 +76,7 @@ def main():
     share = len(everything) // (args.runs + 1)
     if share == 0:
         raise SystemExit(f"{args.runs} runs need at least {(args.runs + 1) * BATCH:,} lines")
-    parts = [everything[run * share:(run + 1) * share] for run in range(args.runs + 1)]
+    parts = [everything[run * share : (run + 1) * share] for run in range(args.runs + 1)]
     merging, appending = servers = MeasuredServer(args.ndb), MeasuredServer(args.ndb)
     try:
         for server in servers:
@@ -87,13 +88,18 @@ def main():
         time.sleep(AFTERWARDS)
         pairs = [(measure("merging", merging, part), measure("appending", appending, part)) for part in parts[1:]]
         again = measure("sent again", merging, parts[-1])
-        stored = [sum(int(ask(server, f"SELECT count(*) FROM {table}")[0][0]) for table in tables(server)) for server in servers]
+        stored = [
+            sum(int(ask(server, f"SELECT count(*) FROM {table}")[0][0]) for table in tables(server))
+            for server in servers
+        ]
     finally:
         for server in servers:
             server.close()
     merged, appended = (statistics.median(rates) for rates in zip(*pairs))
     ratio = statistics.median(append / merge for merge, append in pairs)
-    print(f"median rows per CPU second: {merged:,.0f} merging, {appended:,.0f} appending ({ratio:.2f} times), {again:,.0f} sent again")
+    print(
+        f"median rows per CPU second: {merged:,.0f} merging, {appended:,.0f} appending ({ratio:.2f} times), {again:,.0f} sent again"
+    )
     print(f"rows stored: {stored[0]:,} merging, {stored[1]:,} appending")
 
 

@@ -8,6 +8,7 @@ them concern, however many there are. The time is measured from just before the 
 commit. Writes are sent on a fixed schedule; the report says how far the writers fell behind it.
 Needs the packages of oracles/requirements.txt.
 """
+
 import argparse
 import asyncio
 import json
@@ -89,7 +90,9 @@ def cpu_seconds(server):
 
 async def measure(server, url, options):
     begun, count = time.monotonic(), options.connections
-    sockets = await asyncio.gather(*(subscribe(server, range(at, options.queries, count), options) for at in range(count)))
+    sockets = await asyncio.gather(
+        *(subscribe(server, range(at, options.queries, count), options) for at in range(count))
+    )
     print(f"{options.queries} live queries over {count} connections, started in {time.monotonic() - begun:.1f} s")
     delays, context = [], multiprocessing.get_context("spawn")
     listeners = [asyncio.create_task(listen(socket, delays)) for socket in sockets]
@@ -108,7 +111,9 @@ async def measure(server, url, options):
     delays.sort()
     p50, p99, most = (1000 * delays[int(share * (len(delays) - 1))] for share in (0.5, 0.99, 1))
     print(f"{writes} writes at {options.rate} a second, which ended {max(0, late):.2f} s late")
-    print(f"{len(delays) / writes:.1f} notifications a write: p50 {p50:.1f} ms, p99 {p99:.1f} ms, at most {most:.1f} ms")
+    print(
+        f"{len(delays) / writes:.1f} notifications a write: p50 {p50:.1f} ms, p99 {p99:.1f} ms, at most {most:.1f} ms"
+    )
     print(f"server CPU: {cpu:.1f} s, {1e6 * cpu / writes:.0f} µs a write")
     with urllib.request.urlopen(f"http://{server.http}/metrics") as metrics:
         print(*(line for line in metrics.read().decode().splitlines() if line.startswith("ndb_live")), sep=", ")

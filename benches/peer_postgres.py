@@ -10,6 +10,7 @@ PostgreSQL); medians over the pairs are printed as a Markdown table.
 Needs initdb, postgres and pgbench of PostgreSQL 15; run as root it starts PostgreSQL as the
 user `postgres`, which it must not run as root itself.
 """
+
 import argparse
 import glob
 import os
@@ -27,8 +28,10 @@ TICK = os.sysconf("SC_CLK_TCK")
 ROWS = 100_000
 
 SELECT = f"\\set id random(1, {ROWS})\nSELECT payload FROM bench WHERE id = :id;\n"
-INSERT = ("\\set id random(1, 9000000000000000)\n"
-          "INSERT INTO bench_insert (id, payload) VALUES (:id, 'a payload of some forty characters in all');\n")
+INSERT = (
+    "\\set id random(1, 9000000000000000)\n"
+    "INSERT INTO bench_insert (id, payload) VALUES (:id, 'a payload of some forty characters in all');\n"
+)
 
 
 def cpu_seconds(root):
@@ -39,7 +42,7 @@ def cpu_seconds(root):
             text = open(path).read()
         except OSError:
             continue
-        fields = text[text.rindex(")") + 2:].split()
+        fields = text[text.rindex(")") + 2 :].split()
         stats[int(path.split("/")[2])] = (int(fields[1]), sum(map(int, fields[11:15])))
     total, todo = 0, [root]
     while todo:
@@ -73,8 +76,13 @@ def address(server):
 
 
 def psql(server, sql, stdin=None):
-    subprocess.run([pg_tool("psql"), *address(server), "-d", server.database, "-q", "-v", "ON_ERROR_STOP=1", "-c", sql],
-                   check=True, input=stdin, text=True, stdout=subprocess.DEVNULL)
+    subprocess.run(
+        [pg_tool("psql"), *address(server), "-d", server.database, "-q", "-v", "ON_ERROR_STOP=1", "-c", sql],
+        check=True,
+        input=stdin,
+        text=True,
+        stdout=subprocess.DEVNULL,
+    )
 
 
 def prepare(server):
@@ -93,9 +101,27 @@ def bench(server, script, clients, seconds):
         f.flush()
         os.chmod(f.name, 0o644)
         before = cpu_seconds(server.pid)
-        out = subprocess.run([pg_tool("pgbench"), *address(server), "-n", "-M", "prepared", "-f", f.name,
-                              "-c", str(clients), "-j", "2", "-T", str(seconds), server.database],
-                             check=True, capture_output=True, text=True).stdout
+        out = subprocess.run(
+            [
+                pg_tool("pgbench"),
+                *address(server),
+                "-n",
+                "-M",
+                "prepared",
+                "-f",
+                f.name,
+                "-c",
+                str(clients),
+                "-j",
+                "2",
+                "-T",
+                str(seconds),
+                server.database,
+            ],
+            check=True,
+            capture_output=True,
+            text=True,
+        ).stdout
         cpu = cpu_seconds(server.pid) - before
     rate = float(re.search(r"tps = ([\d.]+)", out).group(1))
     done = int(re.search(r"actually processed: (\d+)", out).group(1))
@@ -116,8 +142,10 @@ def main():
             prepare(server)
         print("| workload | server | per second | CPU µs per operation | mean latency ms |")
         print("|---|---|---|---|---|")
-        for label, script, clients in [("point select, 16 connections", SELECT, 16),
-                                       ("durable insert, 32 connections", INSERT, 32)]:
+        for label, script, clients in [
+            ("point select, 16 connections", SELECT, 16),
+            ("durable insert, 32 connections", INSERT, 32),
+        ]:
             runs = {server.name: [] for server in servers}
             for _ in range(args.pairs):
                 for server in servers:

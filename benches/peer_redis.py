@@ -13,6 +13,7 @@ with the same durability on both sides:
 
 Needs redis-server and redis-benchmark, version 7.
 """
+
 import argparse
 import http.client
 import re
@@ -56,9 +57,28 @@ def run(server, command, pipeline, count):
     """Commands per second, by the clock and by the server's processor time."""
     before = cpu_seconds(server.pid)
     done = subprocess.run(
-        ["redis-benchmark", "-p", str(server.port), "-c", str(CLIENTS), "-n", str(count), "-r", "100000", "-d", "64",
-         "-P", str(pipeline), "-t", command, "--csv"],
-        capture_output=True, text=True, check=True)
+        [
+            "redis-benchmark",
+            "-p",
+            str(server.port),
+            "-c",
+            str(CLIENTS),
+            "-n",
+            str(count),
+            "-r",
+            "100000",
+            "-d",
+            "64",
+            "-P",
+            str(pipeline),
+            "-t",
+            command,
+            "--csv",
+        ],
+        capture_output=True,
+        text=True,
+        check=True,
+    )
     cpu = cpu_seconds(server.pid) - before
     rate = float(re.findall(r'"([0-9.]+)"', done.stdout.splitlines()[-1])[0])
     return rate, count / max(cpu, 0.01)

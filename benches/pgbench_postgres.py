@@ -10,6 +10,7 @@ a server's processor time stand beside throughput.
 Needs initdb, postgres and pgbench of PostgreSQL 15; run as root it starts PostgreSQL as the user
 `postgres`, which it must not run as root itself.
 """
+
 import argparse
 import re
 import statistics

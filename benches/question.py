@@ -15,6 +15,7 @@ exactly, among theirs. (In the question itself PostgreSQL stems what stands befo
     pip install pgserver 'psycopg[binary]' pyarrow numpy
     python3 benches/question.py --ndb target/release/ndb --atlas DIR [--rounds 5] [--repeat 200]
 """
+
 import argparse
 import os
 import re
@@ -56,25 +57,42 @@ CREATE INDEX ON packages USING hnsw (embedding vector_cosine_ops)
 # The most that pgvector takes for hnsw.ef_search.
 EF_SEARCH_MAX = 1000
 PLACE = "ST_DWithin(location, ST_Point(13.4, 52.5), 1500000)"
-CIRCLE = ("6371008.8 * acos(least(1, sin(radians(52.5)) * sin(radians(lat)) + "
-          "cos(radians(52.5)) * cos(radians(lat)) * cos(radians(lon - 13.4)))) <= 1500000")
+CIRCLE = (
+    "6371008.8 * acos(least(1, sin(radians(52.5)) * sin(radians(lat)) + "
+    "cos(radians(52.5)) * cos(radians(lat)) * cos(radians(lon - 13.4)))) <= 1500000"
+)
 
 
 def nearest(where):
-    return (f"SELECT name, summary, embedding <=> %s::vector AS distance FROM packages WHERE {where} "
-            "ORDER BY embedding <=> %s::vector LIMIT 10")
+    return (
+        f"SELECT name, summary, embedding <=> %s::vector AS distance FROM packages WHERE {where} "
+        "ORDER BY embedding <=> %s::vector LIMIT 10"
+    )
 
 
 QUESTIONS = [
-    ("the question", 2,
-     nearest(f"tenant_id = 42 AND text_match(packages, '(memory OR performance) AND (debug* OR profil* OR analy*)') AND {PLACE}"),
-     nearest(f"tenant_id = 42 AND words @@ to_tsquery('english', '(memory | performance) & (debug:* | profil:* | analy:*)') AND {CIRCLE}")),
-    ("broad, nearest ten", 2,
-     nearest(f"text_match(packages, 'library OR data OR file') AND {PLACE}"),
-     nearest(f"words @@ to_tsquery('english', 'library | data | file') AND {CIRCLE}")),
-    ("broad, count(*)", 0,
-     f"SELECT count(*) FROM packages WHERE text_match(packages, 'library OR data OR file') AND {PLACE}",
-     f"SELECT count(*) FROM packages WHERE words @@ to_tsquery('english', 'library | data | file') AND {CIRCLE}"),
+    (
+        "the question",
+        2,
+        nearest(
+            f"tenant_id = 42 AND text_match(packages, '(memory OR performance) AND (debug* OR profil* OR analy*)') AND {PLACE}"
+        ),
+        nearest(
+            f"tenant_id = 42 AND words @@ to_tsquery('english', '(memory | performance) & (debug:* | profil:* | analy:*)') AND {CIRCLE}"
+        ),
+    ),
+    (
+        "broad, nearest ten",
+        2,
+        nearest(f"text_match(packages, 'library OR data OR file') AND {PLACE}"),
+        nearest(f"words @@ to_tsquery('english', 'library | data | file') AND {CIRCLE}"),
+    ),
+    (
+        "broad, count(*)",
+        0,
+        f"SELECT count(*) FROM packages WHERE text_match(packages, 'library OR data OR file') AND {PLACE}",
+        f"SELECT count(*) FROM packages WHERE words @@ to_tsquery('english', 'library | data | file') AND {CIRCLE}",
+    ),
     ("tenant 42, nearest ten", 2, nearest("tenant_id = 42"), nearest("tenant_id = 42")),
 ]
 
@@ -90,7 +108,7 @@ def load(nodedb, postgres, atlas):
         # In pieces, so that each statement stays well under its memory.
         for start in range(0, len(rows), 1000):
             with cursor.copy(f"COPY packages ({', '.join(plain)}, location, embedding) FROM STDIN") as copy:
-                for row in rows[start:start + 1000]:
+                for row in rows[start : start + 1000]:
                     copy.write_row([row[c] for c in plain] + [row["location"], vector_text(row["embedding"])])
     with postgres.cursor() as cursor:
         with cursor.copy(f"COPY packages ({', '.join(plain)}, lon, lat, embedding) FROM STDIN") as copy:
@@ -120,8 +138,10 @@ def report(label, vectors, pairs, ours_rows, theirs_rows):
     size = lambda rows: rows[0][0] if vectors == 0 else len(rows)
     names = {row[0] for row in ours_rows}
     recall = "" if vectors == 0 else f"{len(names & {row[0] for row in theirs_rows}) / max(len(names), 1):.1f}"
-    print(f"| {label} | {ours:.3f} | {size(ours_rows)} | {theirs:.3f} | {size(theirs_rows)} | {recall} | {ratio:.1f} × |",
-          flush=True)
+    print(
+        f"| {label} | {ours:.3f} | {size(ours_rows)} | {theirs:.3f} | {size(theirs_rows)} | {recall} | {ratio:.1f} × |",
+        flush=True,
+    )
 
 
 def main():

@@ -10,6 +10,7 @@ index. CPU is that of all threads and processes of a server. The counts per coun
 
 Needs initdb and postgres of PostgreSQL 15 with PostGIS, and `pip install psycopg`.
 """
+
 import argparse
 import itertools
 import json
@@ -53,9 +54,14 @@ def countries(path):
 
 
 def load(server, points, outlines):
-    connection = psycopg.connect(host="127.0.0.1", port=server.port, user=server.user, dbname=server.database, autocommit=True)
+    connection = psycopg.connect(
+        host="127.0.0.1", port=server.port, user=server.user, dbname=server.database, autocommit=True
+    )
     connection.execute("CREATE EXTENSION postgis")
-    for table, column, rows in [("places", "at geometry(Point, 4326)", points), ("countries", "outline geometry(MultiPolygon, 4326)", outlines)]:
+    for table, column, rows in [
+        ("places", "at geometry(Point, 4326)", points),
+        ("countries", "outline geometry(MultiPolygon, 4326)", outlines),
+    ]:
         connection.execute(f"CREATE TABLE {table} (id int PRIMARY KEY, {column})")
         with connection.cursor().copy(f"COPY {table} FROM STDIN") as copy:
             for row in enumerate(rows):
@@ -85,7 +91,9 @@ def main():
         servers.append(measured_postgres())
         connections = [load(server, points, outlines) for server in servers]
         time.sleep(2)
-        print(f"{len(points):,} points, {len(outlines)} polygons with {sum(o.count(',') + 1 for o in outlines):,} vertices\n")
+        print(
+            f"{len(points):,} points, {len(outlines)} polygons with {sum(o.count(',') + 1 for o in outlines):,} vertices\n"
+        )
         print("| question | NodeDB, CPU s | PostGIS, CPU s | ratio | counts that differ |\n|---|---|---|---|---|")
         for name, sql in QUESTIONS.items():
             seconds, rows = [[], []], [None, None]
@@ -95,7 +103,10 @@ def main():
                 seconds[at].append(cpu_seconds(servers[at].pid) - before)
             own, peer = map(statistics.median, seconds)
             differing = sum(rows[0].get(key) != rows[1].get(key) for key in rows[0] | rows[1])
-            print(f"| {name} | {own:.2f} | {peer:.2f} | {own / max(peer, 0.01):.2f} | {differing} of {len(rows[1])} |", flush=True)
+            print(
+                f"| {name} | {own:.2f} | {peer:.2f} | {own / max(peer, 0.01):.2f} | {differing} of {len(rows[1])} |",
+                flush=True,
+            )
     finally:
         for server in servers:
             server.close()

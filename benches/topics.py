@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Messages published, messages consumed, and runs of an async trigger, for each second of the server's processor time.
 
-    python3 benches/topics.py --ndb target/release/ndb [--batch 1000] [--batches 100] [--clients 4]
+python3 benches/topics.py --ndb target/release/ndb [--batch 1000] [--batches 100] [--clients 4]
 """
+
 import argparse
 import tempfile
 
@@ -10,7 +11,7 @@ from peer_postgres import MeasuredServer, cpu_seconds, psql
 from pgbench_postgres import pgbench
 
 SCHEMA = "CREATE TOPIC t WITH (partitions = 8); CREATE CONSUMER GROUP g ON TOPIC t;"
-PUBLISH = "PUBLISH TO t SELECT n::text, '{{\"text\": \"a payload of some forty characters\"}}'::jsonb FROM generate_series(1, {}) n;"
+PUBLISH = 'PUBLISH TO t SELECT n::text, \'{{"text": "a payload of some forty characters"}}\'::jsonb FROM generate_series(1, {}) n;'
 CONSUME = "SELECT * FROM TOPIC t GROUP g LIMIT {};"
 TRIGGER_RUNS = 50_000
 TRIGGER = """

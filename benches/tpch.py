@@ -8,6 +8,7 @@ that of all threads. This is not an audited TPC-H result.
 
 DIR is risinglight's `tests/sql`, which has the schema and the queries. Needs `pip install duckdb psycopg tpchgen-cli`.
 """
+
 import argparse
 import decimal
 import math

@@ -8,6 +8,7 @@ processor time.
 
 Needs initdb, postgres and pgbench of PostgreSQL 15.
 """
+
 import argparse
 import re
 import statistics
@@ -45,8 +46,11 @@ END $$;
 # For each workload: its clients and its script.
 WORKLOADS = {
     "updated_at": (16, f"\\set id random(1, {ROWS})\nUPDATE accounts SET balance = balance + 1 WHERE id = :id;\n"),
-    "audit": (16, "\\set id random(1, 9000000000000000)\n"
-                  "INSERT INTO orders VALUES (:id, 'a payload of some forty characters in all');\n"),
+    "audit": (
+        16,
+        "\\set id random(1, 9000000000000000)\n"
+        "INSERT INTO orders VALUES (:id, 'a payload of some forty characters in all');\n",
+    ),
     "loop": (1, "SELECT sum_to(100000);\n"),
 }
 

@@ -12,6 +12,7 @@ task at a stretch.
 Then a node that checkpoints a core whenever it has logged 64 kB: selects alone, and while updates
 at a fixed rate keep the checkpoints of the loaded packages going. Needs pgbench and psql.
 """
+
 import argparse
 import glob
 import os
@@ -35,10 +36,12 @@ COLLECTION = """CREATE COLLECTION packages (
   id BIGINT PRIMARY KEY, name TEXT NOT NULL, section TEXT, priority TEXT, installed_kib BIGINT, tenant_id INT,
   summary TEXT, description TEXT, place TEXT, location GEOGRAPHY(POINT), embedding VECTOR(384)
 ) WITH (engine = 'document_strict')"""
-INDEXES = ["CREATE INDEX packages_tenant ON packages (tenant_id)",
-           "CREATE INDEX packages_text ON packages USING fulltext (summary, description) WITH (analyzer = 'english')",
-           "CREATE INDEX packages_place ON packages USING rtree (location)",
-           "CREATE INDEX packages_meaning ON packages USING hnsw (embedding vector_cosine_ops)"]
+INDEXES = [
+    "CREATE INDEX packages_tenant ON packages (tenant_id)",
+    "CREATE INDEX packages_text ON packages USING fulltext (summary, description) WITH (analyzer = 'english')",
+    "CREATE INDEX packages_place ON packages USING rtree (location)",
+    "CREATE INDEX packages_meaning ON packages USING hnsw (embedding vector_cosine_ops)",
+]
 
 
 UPDATES_PER_SECOND = 100
@@ -50,9 +53,13 @@ class LoadedServer(Server):
 
     def sql(self, *statements, stdin=None):
         for statement in statements:
-            subprocess.run([pg_tool("psql"), "-d", self.url(role="bench"), "-q",
-                            "-v", "ON_ERROR_STOP=1", "-c", statement],
-                           check=True, input=stdin, text=True, stdout=subprocess.DEVNULL)
+            subprocess.run(
+                [pg_tool("psql"), "-d", self.url(role="bench"), "-q", "-v", "ON_ERROR_STOP=1", "-c", statement],
+                check=True,
+                input=stdin,
+                text=True,
+                stdout=subprocess.DEVNULL,
+            )
 
     def metrics(self):
         return urllib.request.urlopen(f"http://{self.http}/metrics").read().decode()
@@ -70,17 +77,22 @@ class LoadedServer(Server):
 
     def total(self, name):
         """The sum of a figure over all cores."""
-        return sum(int(v) for v in re.findall(rf'^{name}{{[^}}]*}} (\d+)$', self.metrics(), re.M))
+        return sum(int(v) for v in re.findall(rf"^{name}{{[^}}]*}} (\d+)$", self.metrics(), re.M))
 
     def load_payloads(self):
         self.sql("CREATE TABLE bench (id BIGINT PRIMARY KEY, payload TEXT NOT NULL)")
-        self.sql("COPY bench FROM STDIN",
-                 stdin="".join(f"{i}\tpayload number {i} of the benchmark\n" for i in range(1, ROWS + 1)))
+        self.sql(
+            "COPY bench FROM STDIN",
+            stdin="".join(f"{i}\tpayload number {i} of the benchmark\n" for i in range(1, ROWS + 1)),
+        )
 
     def load_packages(self, binary, atlas):
-        subprocess.run([binary, "import", f"{atlas}/packages.parquet", "--into", "packages",
-                        "--url", f"ndb://{self.native}"],
-                       check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        subprocess.run(
+            [binary, "import", f"{atlas}/packages.parquet", "--into", "packages", "--url", f"ndb://{self.native}"],
+            check=True,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        )
 
 
 def selects(server, folder, seconds=None, until=None):
@@ -90,10 +102,26 @@ def selects(server, folder, seconds=None, until=None):
         f.write(SELECT)
     for old in glob.glob(log + ".*"):
         os.remove(old)
-    bench = subprocess.Popen([pg_tool("pgbench"), "-n", "-M",
-                              "prepared", "-f", script, "-c", "1", "-T", str(seconds or 600), "-l",
-                              "--log-prefix", log, server.url(role="bench")],
-                             stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    bench = subprocess.Popen(
+        [
+            pg_tool("pgbench"),
+            "-n",
+            "-M",
+            "prepared",
+            "-f",
+            script,
+            "-c",
+            "1",
+            "-T",
+            str(seconds or 600),
+            "-l",
+            "--log-prefix",
+            log,
+            server.url(role="bench"),
+        ],
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+    )
     if until is not None:
         until()
         bench.send_signal(signal.SIGINT)
@@ -109,8 +137,10 @@ def selects(server, folder, seconds=None, until=None):
 
 
 def shown(histogram):
-    text = ", ".join(f"≤ {float(bound) * 1e3:g} ms: {count:,}" for bound, count in
-                     sorted(histogram.items(), key=lambda item: float(item[0])))
+    text = ", ".join(
+        f"≤ {float(bound) * 1e3:g} ms: {count:,}"
+        for bound, count in sorted(histogram.items(), key=lambda item: float(item[0]))
+    )
     return text.replace("≤ inf ms", "> 2 ms")
 
 
@@ -153,7 +183,9 @@ def during_loads(args, folder):
 
 
 def during_checkpoints(args, folder):
-    server = LoadedServer(args.ndb, f"{folder}/checkpoints", options=["--checkpoint-log", "64kB", *args.serve_args.split()])
+    server = LoadedServer(
+        args.ndb, f"{folder}/checkpoints", options=["--checkpoint-log", "64kB", *args.serve_args.split()]
+    )
     try:
         server.load_payloads()
         server.sql(COLLECTION, *INDEXES)
@@ -168,9 +200,26 @@ def during_checkpoints(args, folder):
             before = [server.total(f"ndb_checkpoint{name}") for name in ("s_total", "_written_bytes_total")]
 
             def update():
-                subprocess.run([pg_tool("pgbench"), "-n", "-M",
-                                "prepared", "-f", script, "-c", "1", "-T", "5", "-R", str(UPDATES_PER_SECOND),
-                                server.url(role="bench")], check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+                subprocess.run(
+                    [
+                        pg_tool("pgbench"),
+                        "-n",
+                        "-M",
+                        "prepared",
+                        "-f",
+                        script,
+                        "-c",
+                        "1",
+                        "-T",
+                        "5",
+                        "-R",
+                        str(UPDATES_PER_SECOND),
+                        server.url(role="bench"),
+                    ],
+                    check=True,
+                    stdout=subprocess.DEVNULL,
+                    stderr=subprocess.DEVNULL,
+                )
 
             loaded.append(selects(server, folder, until=update))
             ended.append(server.total("ndb_checkpoints_total") - before[0])
@@ -179,10 +228,14 @@ def during_checkpoints(args, folder):
         server.kill()
     print(f"| during checkpoints of the packages, {UPDATES_PER_SECOND} updates a second | |")
     print("|---|---|")
-    print(f"| checkpoints of a shard in 5 s, median | {statistics.median(ended):,.0f} "
-          f"({statistics.median(written) / 2**20:.1f} MiB written) |")
+    print(
+        f"| checkpoints of a shard in 5 s, median | {statistics.median(ended):,.0f} "
+        f"({statistics.median(written) / 2**20:.1f} MiB written) |"
+    )
     print(f"| point select p99, alone | {statistics.median(usual):.2f} ms |")
-    print(f"| point select p99, during checkpoints | {statistics.median(loaded):.2f} ms ({ratio(usual, loaded):.1f} ×) |")
+    print(
+        f"| point select p99, during checkpoints | {statistics.median(loaded):.2f} ms ({ratio(usual, loaded):.1f} ×) |"
+    )
 
 
 def settle(server):

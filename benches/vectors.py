@@ -13,6 +13,7 @@ The vectors are those of `--vectors` (see `embed_sentences.py`), or the 20,000 o
 `oracles/vectors.py` describes; that program measures filters.
 `--postgres` names a running server with pgvector to use instead of pgserver's.
 """
+
 import argparse
 import os
 import shutil
@@ -130,7 +131,9 @@ def compare(ours, peers, vectors, source, args):
     kth = np.array([np.partition(vectors @ query, -K)[-K] for query in queries])
 
     def recall(answers):
-        found = [vectors[np.asarray(ids, int)] @ query >= least - 1e-6 for ids, query, least in zip(answers, queries, kth)]
+        found = [
+            vectors[np.asarray(ids, int)] @ query >= least - 1e-6 for ids, query, least in zip(answers, queries, kth)
+        ]
         return sum(map(np.sum, found)) / K / len(queries)
 
     builds = {system: timed(system, system.build)[1] for system in [ours, *peers]}
@@ -138,15 +141,24 @@ def compare(ours, peers, vectors, source, args):
     ours.search(warm_up, lines[0][1])
     for peer in peers:
         lines.append((peer, next((ef for ef in EFS if recall(peer.search(queries, ef)) >= args.recall), EFS[-1])))
-    rounds = [[timed(system, lambda: system.search(queries, setting)) for system, setting in lines] for _ in range(args.rounds)]
-    print(f"{len(vectors):,} vectors of {vectors.shape[1]} dimensions, {min(len(vectors), len(source.real)):,} of them real\n")
-    print("| system | setting | recall | build, CPU s | query, CPU µs | ratio to the first |\n|---|---|---|---|---|---|")
+    rounds = [
+        [timed(system, lambda: system.search(queries, setting)) for system, setting in lines]
+        for _ in range(args.rounds)
+    ]
+    print(
+        f"{len(vectors):,} vectors of {vectors.shape[1]} dimensions, {min(len(vectors), len(source.real)):,} of them real\n"
+    )
+    print(
+        "| system | setting | recall | build, CPU s | query, CPU µs | ratio to the first |\n|---|---|---|---|---|---|"
+    )
     for at, (system, setting) in enumerate(lines):
         seconds = statistics.median(one[at][1] for one in rounds)
         ratio = statistics.median(one[at][1] / one[0][1] for one in rounds)
         shown = setting if isinstance(setting, str) else f"ef {setting}"
-        print(f"| {system.name} | {shown} | {recall(rounds[-1][at][0]):.3f} | {builds[system]:.1f} "
-              f"| {seconds / len(queries) * 1e6:.0f} | {ratio:.2f} |")
+        print(
+            f"| {system.name} | {shown} | {recall(rounds[-1][at][0]):.3f} | {builds[system]:.1f} "
+            f"| {seconds / len(queries) * 1e6:.0f} | {ratio:.2f} |"
+        )
 
 
 def main():
@@ -162,9 +174,15 @@ def main():
     parser.add_argument("--postgres", help="connection string of an empty database on this machine")
     parser.add_argument("--serve-args", default="")
     args = parser.parse_args()
-    source = Embeddings(np.load(args.vectors).astype(np.float32), 1) if args.vectors else Embeddings.of_atlas(args.data, 1)
+    source = (
+        Embeddings(np.load(args.vectors).astype(np.float32), 1) if args.vectors else Embeddings.of_atlas(args.data, 1)
+    )
     vectors = source.rows(args.rows)
-    server, folder, postgres = MeasuredServer(args.ndb, args.serve_args.split()), tempfile.mkdtemp(prefix="vectors-"), None
+    server, folder, postgres = (
+        MeasuredServer(args.ndb, args.serve_args.split()),
+        tempfile.mkdtemp(prefix="vectors-"),
+        None,
+    )
     try:
         db = psycopg.connect(server.url(role="bench"), autocommit=True)
         ours = Sql("NodeDB", db, server.pid, vectors)
@@ -180,9 +198,13 @@ def main():
                 postgres = pgserver.get_server(folder)
             db = psycopg.connect(args.postgres or postgres.get_uri(), autocommit=True)
             # One process builds the whole graph in memory, which takes the least CPU time.
-            db.execute("SET maintenance_work_mem = '2GB'; SET max_parallel_maintenance_workers = 0; SET enable_seqscan = off")
+            db.execute(
+                "SET maintenance_work_mem = '2GB'; SET max_parallel_maintenance_workers = 0; SET enable_seqscan = off"
+            )
             peers.insert(0, Sql("pgvector", db, db.info.backend_pid, vectors))
-            peers[0].name += " " + db.execute("SELECT extversion FROM pg_extension WHERE extname = 'vector'").fetchone()[0]
+            peers[0].name += (
+                " " + db.execute("SELECT extversion FROM pg_extension WHERE extname = 'vector'").fetchone()[0]
+            )
         compare(ours, peers, vectors, source, args)
     finally:
         server.close()

@@ -9,6 +9,7 @@ whether other tables lose anything.
 
 Needs psql and pgbench.
 """
+
 import argparse
 import os
 import statistics
@@ -20,7 +21,10 @@ from peer_postgres import MeasuredServer, bench, psql
 
 def create(server, table, rows, clause=""):
     psql(server, f"CREATE TABLE {table} (id bigint PRIMARY KEY, balance int NOT NULL, note text) {clause}")
-    psql(server, f"INSERT INTO {table} SELECT n, 0, 'a note of some forty characters in all' FROM generate_series(1, {rows}) n")
+    psql(
+        server,
+        f"INSERT INTO {table} SELECT n, 0, 'a note of some forty characters in all' FROM generate_series(1, {rows}) n",
+    )
     return server, f"\\set id random(1, {rows})\nUPDATE {table} SET balance = balance + 1 WHERE id = :id;\n"
 
 
@@ -47,12 +51,16 @@ def main():
     args = parser.parse_args()
     servers = [MeasuredServer(binary, ["--cores", args.cores]) for binary in (args.ndb, args.base) if binary]
     try:
-        tables = {"plain": create(servers[0], "plain", args.rows),
-                  "versioned": create(servers[0], "versioned", args.rows, "WITH SYSTEM VERSIONING")}
+        tables = {
+            "plain": create(servers[0], "plain", args.rows),
+            "versioned": create(servers[0], "versioned", args.rows, "WITH SYSTEM VERSIONING"),
+        }
         if args.base:
             tables["plain, older binary"] = create(servers[1], "plain", args.rows)
         print(f"{args.rows:,} rows, {args.cores} cores, fsync on; medians of {args.pairs} turns of {args.seconds} s\n")
-        print("| clients | table | updates per second | of plain | CPU µs per update | of plain, per CPU second | flush ms |")
+        print(
+            "| clients | table | updates per second | of plain | CPU µs per update | of plain, per CPU second | flush ms |"
+        )
         print("|---|---|---|---|---|---|---|")
         for clients in (1, 8):
             runs = {name: [] for name in tables}
@@ -64,7 +72,10 @@ def main():
                 rate, cpu, flush = map(statistics.median, zip(*turns))
                 by_clock = statistics.median(own[0] / plain[0] for own, plain in zip(turns, runs["plain"]))
                 by_cpu = statistics.median(plain[1] / own[1] for own, plain in zip(turns, runs["plain"]))
-                print(f"| {clients} | {name} | {rate:,.0f} | {by_clock:.0%} | {cpu:.0f} | {by_cpu:.0%} | {flush:.2f} |", flush=True)
+                print(
+                    f"| {clients} | {name} | {rate:,.0f} | {by_clock:.0%} | {cpu:.0f} | {by_cpu:.0%} | {flush:.2f} |",
+                    flush=True,
+                )
     finally:
         for server in servers:
             server.close()

@@ -25,7 +25,9 @@ def serving(ndb, cores=1, extra=()):
     with tempfile.TemporaryDirectory(prefix="proof-") as folder:
         with open(f"{folder}/password", "w") as file:
             file.write(PASSWORD + "\n")
-        with Server(ndb, f"{folder}/data", cores, ["--superuser-password-file", f"{folder}/password", *extra]) as server:
+        with Server(
+            ndb, f"{folder}/data", cores, ["--superuser-password-file", f"{folder}/password", *extra]
+        ) as server:
             yield server
 
 
@@ -44,7 +46,9 @@ class Answer:
     def __str__(self):
         if self.code:
             return f"{self.code} {self.text}"
-        shown = " ".join("(" + ",".join("NULL" if v is None else v.decode() for v in row) + ")" for row in self.rows[:8])
+        shown = " ".join(
+            "(" + ",".join("NULL" if v is None else v.decode() for v in row) + ")" for row in self.rows[:8]
+        )
         return f"{self.tag or len(self.rows)} {shown}"
 
 
@@ -106,7 +110,9 @@ class Native:
         self._environment = {**os.environ, "NODEDB_TOKEN": token}
 
     def ask(self, text):
-        done = subprocess.run([*self._command, "-c", text], capture_output=True, text=True, timeout=60, env=self._environment)
+        done = subprocess.run(
+            [*self._command, "-c", text], capture_output=True, text=True, timeout=60, env=self._environment
+        )
         if done.returncode:
             line, *more = done.stderr.strip().splitlines() or ["?"]
             return Answer(code=line.rsplit("(", 1)[-1].rstrip(")"), text=" ".join([line, *more]))

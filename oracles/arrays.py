@@ -40,7 +40,10 @@ class Array:
         side = cells ** (1 / count)
         self.shape = tuple(max(1, round(side * draw.uniform(0.7, 1.4))) for _ in range(count))
         self.types = [draw.choice([t for t, limit in TYPE_LIMITS.items() if limit > 2 * n]) for n in self.shape]
-        self.low = [draw.choice([0, 1, -n // 2, -n - 3, -TYPE_LIMITS[t], TYPE_LIMITS[t] - n]) for n, t in zip(self.shape, self.types)]
+        self.low = [
+            draw.choice([0, 1, -n // 2, -n - 3, -TYPE_LIMITS[t], TYPE_LIMITS[t] - n])
+            for n, t in zip(self.shape, self.types)
+        ]
         self.extents = [draw.choice([1, draw.randint(1, n // 3 + 1), draw.randint(1, n + 2)]) for n in self.shape]
         self.is_dense = draw.random() < 0.7
         self.names = [f"d{n}" for n in range(count)]
@@ -48,9 +51,13 @@ class Array:
         self.values, self.written = np.zeros(self.shape), np.zeros(self.shape, bool)
 
     def create(self, name):
-        dims = ", ".join(f"{d} {t} [{low}..{low + n - 1}]" for d, t, low, n in zip(self.names, self.types, self.low, self.shape))
-        return (f"CREATE ARRAY {name} DIMS ({dims}) ATTRS (v FLOAT8 DEFAULT {DEFAULT}) "
-                f"TILE_EXTENTS ({', '.join(map(str, self.extents))}) WITH (dense = {self.is_dense})")
+        dims = ", ".join(
+            f"{d} {t} [{low}..{low + n - 1}]" for d, t, low, n in zip(self.names, self.types, self.low, self.shape)
+        )
+        return (
+            f"CREATE ARRAY {name} DIMS ({dims}) ATTRS (v FLOAT8 DEFAULT {DEFAULT}) "
+            f"TILE_EXTENTS ({', '.join(map(str, self.extents))}) WITH (dense = {self.is_dense})"
+        )
 
     def coordinates(self, position):
         return tuple(int(at) + low for at, low in zip(position, self.low))
@@ -103,7 +110,9 @@ class Run:
 
     def inside(self, box):
         array = self.array
-        return " AND ".join(f"{d} BETWEEN {low + s.start} AND {low + s.stop - 1}" for d, low, s in zip(array.names, array.low, box))
+        return " AND ".join(
+            f"{d} BETWEEN {low + s.start} AND {low + s.stop - 1}" for d, low, s in zip(array.names, array.low, box)
+        )
 
     def term(self, parameters):
         """A condition on one dimension and its mask. Its constants may lie outside of the bounds."""
@@ -112,12 +121,20 @@ class Run:
         name, n = array.names[axis], array.shape[axis]
         at = np.indices(array.shape, sparse=True)[axis]
         a, b, c = (draw.randint(-1, n) for _ in range(3))
-        template, used, mask = draw.choice([
-            ("{n} = {}", [a], at == a), ("{n} < {}", [a], at < a), ("{} <= {n}", [a], a <= at), ("{n} > {}", [a], at > a),
-            ("{n} <= {}", [a], at <= a), ("{n} <> {}", [a], at != a), ("{n} IN ({}, {}, {})", [a, b, c], np.isin(at, [a, b, c])),
-            ("{n} BETWEEN {} AND {}", sorted([a, b]), (min(a, b) <= at) & (at <= max(a, b))),
-            ("{n} NOT BETWEEN {} AND {}", [a, b], (at < a) | (b < at)), ("{n} < {} + 0.5", [a], at <= a),
-        ])
+        template, used, mask = draw.choice(
+            [
+                ("{n} = {}", [a], at == a),
+                ("{n} < {}", [a], at < a),
+                ("{} <= {n}", [a], a <= at),
+                ("{n} > {}", [a], at > a),
+                ("{n} <= {}", [a], at <= a),
+                ("{n} <> {}", [a], at != a),
+                ("{n} IN ({}, {}, {})", [a, b, c], np.isin(at, [a, b, c])),
+                ("{n} BETWEEN {} AND {}", sorted([a, b]), (min(a, b) <= at) & (at <= max(a, b))),
+                ("{n} NOT BETWEEN {} AND {}", [a, b], (at < a) | (b < at)),
+                ("{n} < {} + 0.5", [a], at <= a),
+            ]
+        )
         constants = [position + array.low[axis] for position in used]
         if draw.random() < 0.4 and all(abs(constant) < 2**62 for constant in constants):
             parameters += constants
@@ -152,8 +169,10 @@ class Run:
         new, adds = self.random_values(array.shape), self.draw.random() < 0.5
         if not mask.any():
             return None
-        self.execute(f"INSERT INTO a VALUES {', '.join(map(str, array.rows(mask, new)))} "
-                     f"ON CONFLICT ({array.listed}) DO UPDATE SET v = excluded.v{' + a.v' if adds else ''}")
+        self.execute(
+            f"INSERT INTO a VALUES {', '.join(map(str, array.rows(mask, new)))} "
+            f"ON CONFLICT ({array.listed}) DO UPDATE SET v = excluded.v{' + a.v' if adds else ''}"
+        )
         array.values[mask] = (new + array.values * array.written * adds)[mask]
         array.written |= mask
         return self.everything()
@@ -210,15 +229,30 @@ class Run:
         np.save(f"{self.folder}/in.npy", new)
         self.execute(f"DELETE FROM a WHERE {self.inside(box)}")
         origin = ",".join(map(str, array.coordinates(s.start for s in box)))
-        subprocess.run([self.options.ndb, "import", f"{self.folder}/in.npy", "--into", "a", "--origin", origin,
-                        "--url", f"ndb://{self.server.native}"], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run(
+            [
+                self.options.ndb,
+                "import",
+                f"{self.folder}/in.npy",
+                "--into",
+                "a",
+                "--origin",
+                origin,
+                "--url",
+                f"ndb://{self.server.native}",
+            ],
+            check=True,
+            stdout=subprocess.DEVNULL,
+        )
         array.values[box], array.written[box] = new, True
         return self.everything()
 
     def slice(self):
         sql, parameters, mask = self.slice_of_cells()
         if self.draw.random() < 0.3:
-            return self.ask(f"SELECT * FROM a WHERE {sql} ORDER BY {self.array.listed} LIMIT 9", parameters), self.array.rows(mask)[:9]
+            return self.ask(
+                f"SELECT * FROM a WHERE {sql} ORDER BY {self.array.listed} LIMIT 9", parameters
+            ), self.array.rows(mask)[:9]
         return sorted(self.ask(f"SELECT * FROM a WHERE {sql}", parameters)), self.array.rows(mask)
 
     def reduce(self):
@@ -226,18 +260,34 @@ class Run:
         kept = [axis for axis in range(len(array.shape)) if self.draw.random() < 0.4]
         axes = tuple(axis for axis in range(len(array.shape)) if axis not in kept)
         keys = "".join(f"d{axis}, " for axis in kept)
-        found = self.ask(f"SELECT {keys} count(*), sum(v), min(v), max(v), avg(v) FROM a WHERE {sql} "
-                         f"GROUP BY {keys.rstrip(', ') or '()'} HAVING count(*) > 0", parameters)
+        found = self.ask(
+            f"SELECT {keys} count(*), sum(v), min(v), max(v), avg(v) FROM a WHERE {sql} "
+            f"GROUP BY {keys.rstrip(', ') or '()'} HAVING count(*) > 0",
+            parameters,
+        )
         counts, sums = mask.sum(axes), array.values.sum(axes, where=mask)
-        least, most = array.values.min(axes, where=mask, initial=np.inf), array.values.max(axes, where=mask, initial=-np.inf)
+        least, most = (
+            array.values.min(axes, where=mask, initial=np.inf),
+            array.values.max(axes, where=mask, initial=-np.inf),
+        )
         return sorted(found), [
-            (*(n + array.low[axis] for n, axis in zip(at, kept)), counts[at], sums[at], least[at], most[at], sums[at] / counts[at])
-            for at in map(tuple, np.argwhere(counts).tolist())]
+            (
+                *(n + array.low[axis] for n, axis in zip(at, kept)),
+                counts[at],
+                sums[at],
+                least[at],
+                most[at],
+                sums[at] / counts[at],
+            )
+            for at in map(tuple, np.argwhere(counts).tolist())
+        ]
 
     def coarsen(self):
         array, (sql, parameters, mask) = self.array, self.slice_of_cells()
         factors = [self.draw.randint(1, 5) for _ in array.shape]
-        keys = ", ".join(f"({d}::bigint - ({low})::bigint) / {factor}" for d, low, factor in zip(array.names, array.low, factors))
+        keys = ", ".join(
+            f"({d}::bigint - ({low})::bigint) / {factor}" for d, low, factor in zip(array.names, array.low, factors)
+        )
         found = self.ask(f"SELECT {keys}, sum(v) FROM a WHERE {sql} GROUP BY {keys}", parameters)
         sums, counts = array.values * mask, mask.astype(int)
         for axis, factor in enumerate(factors):
@@ -247,7 +297,9 @@ class Run:
     def join(self):
         array, box = self.array, self.box()
         other, values = self.other
-        found = self.ask(f"SELECT {array.listed}, a.v * b.v FROM a JOIN b USING ({array.listed}) WHERE {self.inside(box)}")
+        found = self.ask(
+            f"SELECT {array.listed}, a.v * b.v FROM a JOIN b USING ({array.listed}) WHERE {self.inside(box)}"
+        )
         return sorted(found), array.rows(array.mask(box) & array.written & other, array.values * values)
 
     def cells_of(self, box):
@@ -259,7 +311,11 @@ class Run:
         if not array.is_dense:
             return None
         call, corners = self.cells_of(box)
-        found = self.ask(f"SELECT * FROM {call}") if self.draw.random() < 0.5 else self.ask("SELECT * FROM array_cells(a, %s, %s)", corners)
+        found = (
+            self.ask(f"SELECT * FROM {call}")
+            if self.draw.random() < 0.5
+            else self.ask("SELECT * FROM array_cells(a, %s, %s)", corners)
+        )
         return found, array.rows(array.mask(box), np.where(array.written, array.values, DEFAULT))
 
     def export_file(self):
@@ -271,12 +327,17 @@ class Run:
 
     def explain(self):
         array, box = self.array, self.box()
-        whole = tuple(slice(s.start - s.start % e, min(n, -(-s.stop // e) * e)) for s, e, n in zip(box, array.extents, array.shape))
-        tiles, every = (math.prod(-(-(s.stop - s.start) // e) for s, e in zip(b, array.extents))
-                        for b in (whole, [slice(0, n) for n in array.shape]))
+        whole = tuple(
+            slice(s.start - s.start % e, min(n, -(-s.stop // e) * e))
+            for s, e, n in zip(box, array.extents, array.shape)
+        )
+        tiles, every = (
+            math.prod(-(-(s.stop - s.start) // e) for s, e in zip(b, array.extents))
+            for b in (whole, [slice(0, n) for n in array.shape])
+        )
         if tiles == every or self.connection.info.transaction_status != psycopg.pq.TransactionStatus.IDLE:
             return None
-        plan = "\n".join(line for line, in self.ask(f"EXPLAIN ANALYZE SELECT sum(v) FROM a WHERE {self.inside(box)}"))
+        plan = "\n".join(line for (line,) in self.ask(f"EXPLAIN ANALYZE SELECT sum(v) FROM a WHERE {self.inside(box)}"))
         found = re.search(r"(\d+) of (\d+) tiles by a_tiles \(btree\).*?rows=(\d+)", plan)
         read, cells = sum(map(int, re.findall(r"(?:fetched|examined)=(\d+)", plan))), array.written[whole].sum()
         return (*map(int, found.groups()), read <= cells) if found else plan, (tiles, every, cells, True)
@@ -295,7 +356,14 @@ class Run:
             self.passed[case.__name__] += 1
         elif both:
             self.failed += 1
-            print(case.__name__, self.array.create("a"), self.last, f"NodeDB: {both[0]}"[:600], f"numpy: {both[1]}"[:600], sep="\n  ")
+            print(
+                case.__name__,
+                self.array.create("a"),
+                self.last,
+                f"NodeDB: {both[0]}"[:600],
+                f"numpy: {both[1]}"[:600],
+                sep="\n  ",
+            )
         return bool(both)
 
     def cases(self, count, kinds):

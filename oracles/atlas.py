@@ -14,8 +14,7 @@ CREATE = """CREATE COLLECTION packages (
 
 INDEXES = [
     "CREATE INDEX packages_tenant ON packages (tenant_id)",
-    "CREATE INDEX packages_text ON packages USING fulltext (summary, description)"
-    " WITH (analyzer = 'english')",
+    "CREATE INDEX packages_text ON packages USING fulltext (summary, description) WITH (analyzer = 'english')",
     "CREATE INDEX packages_place ON packages USING rtree (location)",
     "CREATE INDEX packages_meaning ON packages USING hnsw (embedding vector_cosine_ops)",
 ]

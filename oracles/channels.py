@@ -85,9 +85,7 @@ class Psql:
         command = ["psql", "-X", "-A", "-t", "-F", "\t", "-P", f"null={NULL}", "-h", self._host]
         command += ["-p", str(self._port), "-U", "postgres", "-v", "ON_ERROR_STOP=1"]
         command += ["-d", "dbname=nodedb options='-c vector_recall=1'"]
-        done = subprocess.run(
-            [*command, "-c", inlined(sql, params)], capture_output=True, text=True, timeout=TIMEOUT_S
-        )
+        done = subprocess.run([*command, "-c", inlined(sql, params)], capture_output=True, text=True, timeout=TIMEOUT_S)
         if done.returncode != 0:
             raise Refused(done.stderr.strip())
         lines = done.stdout.splitlines()
@@ -134,9 +132,7 @@ class Sdk:
         self._command = [ndb, "sql", "--url", f"ndb://{target}", "--format", "ndjson", "-c"]
 
     def run(self, sql, params=()):
-        done = subprocess.run(
-            [*self._command, inlined(sql, params)], capture_output=True, text=True, timeout=TIMEOUT_S
-        )
+        done = subprocess.run([*self._command, inlined(sql, params)], capture_output=True, text=True, timeout=TIMEOUT_S)
         if done.returncode != 0:
             raise Refused(done.stderr.strip())
         rows = [json.loads(line) for line in done.stdout.splitlines() if line.startswith(("{", "["))]

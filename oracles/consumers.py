@@ -93,7 +93,12 @@ class TriggerCounter:
         connection.execute("WAIT FOR CONSUMER totals.counting")
         sums = "count(*), coalesce(sum(amount), 0)::bigint FROM items"
         return [
-            *differences(connection, "totals", "SELECT * FROM totals WHERE (n, amount) <> (0, 0)", f"SELECT grp, {sums} GROUP BY grp"),
+            *differences(
+                connection,
+                "totals",
+                "SELECT * FROM totals WHERE (n, amount) <> (0, 0)",
+                f"SELECT grp, {sums} GROUP BY grp",
+            ),
             *differences(connection, "grand total", "SELECT * FROM grand", f"SELECT {sums}"),
             *differences(connection, "versions", "SELECT * FROM versions", "SELECT id, version FROM items"),
             *differences(connection, "out of order", "SELECT * FROM disorder", "SELECT 1 WHERE false"),

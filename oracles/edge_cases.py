@@ -168,7 +168,9 @@ def value_cases():
             return [create, *stream] + (indexing + insert if is_indexed_first else insert + indexing)
 
         order = "index first" if is_indexed_first else "row first"
-        return Case(f"{name},{engine},{index or 'no index'},{form},{order}", value.limit, statements, USE_ROW, value.slack)
+        return Case(
+            f"{name},{engine},{index or 'no index'},{form},{order}", value.limit, statements, USE_ROW, value.slack
+        )
 
     for name, value in VALUES.items():
         for engine in ENGINES:
@@ -232,7 +234,9 @@ def definition_cases():
     }
     for limit, slack in (("ADDED_DEFAULT_BYTES_MAX", 0), ("SHORT_LENGTH_MAX", 0), ("DEFINITION_BYTES_MAX", 2000)):
         for name, place in texts.items():
-            yield Case(f"{limit},{name}", limit, lambda n, place=place: [T, ROW, place.replace("?", "x" * n)], USE_ROW, slack)
+            yield Case(
+                f"{limit},{name}", limit, lambda n, place=place: [T, ROW, place.replace("?", "x" * n)], USE_ROW, slack
+            )
 
 
 def copy(count, width):
@@ -314,7 +318,12 @@ COUNTS = {
     "STREAM_TABLES_MAX": lambda n: [listed("CREATE TABLE t# (id int)", n, ";"), f"CREATE CHANGE STREAM @ ON {listed('t#', n)}", "SELECT * FROM STREAM @"],
 }  # fmt: skip
 
-CASES = [*value_cases(), *width_cases(), *definition_cases(), *(Case(limit, limit, statements) for limit, statements in COUNTS.items())]
+CASES = [
+    *value_cases(),
+    *width_cases(),
+    *definition_cases(),
+    *(Case(limit, limit, statements) for limit, statements in COUNTS.items()),
+]
 
 
 def unclassified():

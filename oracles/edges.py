@@ -32,7 +32,10 @@ class Batch:
         """Runs the statements of one size in a new schema and session. Returns the outcome of the last one that ran."""
         schema, outcome = f"edge{next(self.numbers)}", Outcome()
         with self.node.connect() as connection:
-            must(connection, f"CREATE SCHEMA {schema}; SET search_path = {schema}, public; SET statement_timeout = '300s'")
+            must(
+                connection,
+                f"CREATE SCHEMA {schema}; SET search_path = {schema}, public; SET statement_timeout = '300s'",
+            )
             for statement in case.statements(n):
                 sql, data = statement if isinstance(statement, tuple) else (statement, None)
                 outcome = attempt(connection, re.sub("@(?!>)", schema, sql), data)
@@ -62,7 +65,9 @@ class Batch:
         if case.slack and outcomes[refused].code and not self.probe(case, accepted, keeps=False).code:
             while refused - accepted > 1:
                 middle = (accepted + refused) // 2
-                accepted, refused = (accepted, middle) if self.probe(case, middle, keeps=False).code else (middle, refused)
+                accepted, refused = (
+                    (accepted, middle) if self.probe(case, middle, keeps=False).code else (middle, refused)
+                )
             self.probe(case, accepted)
 
     def contents(self, moment, database="nodedb"):
@@ -75,7 +80,9 @@ class Batch:
         for schema, name, kind in must(connection, relations):
             # The driver cannot convert every value, so the rows are read as text.
             answer = connection.pgconn.exec_(f"TABLE {name}".encode())
-            rows = [[answer.get_value(row, column) for column in range(answer.nfields)] for row in range(answer.ntuples)]
+            rows = [
+                [answer.get_value(row, column) for column in range(answer.nfields)] for row in range(answer.ntuples)
+            ]
             digests[schema, name] = hashlib.sha256(repr(sorted(map(repr, rows))).encode()).hexdigest()
             checked = attempt(connection, f"CHECK COLLECTION {name}") if kind == "r" else Outcome()
             if problem := answer.error_message[:200] or checked.rows or checked.code and checked:

@@ -146,13 +146,19 @@ def under_kills(node, options):
         connection.close()
 
     endpoint = Endpoint(decide)
-    run(node, endpoint.model("failing", ", batch_size = 16"),
+    run(
+        node,
+        endpoint.model("failing", ", batch_size = 16"),
         "CREATE TABLE docs (id int PRIMARY KEY, title text, body text, whole text GENERATED ALWAYS AS (coalesce(title, '') || body) STORED)",
         f"INSERT INTO docs (id, body) SELECT g, 'old ' || g FROM generate_series(1, {options.rows}) g",
-        "ALTER TABLE docs ADD v vector(3) EMBED (body) USING failing, ADD w vector(3) EMBED (whole) USING failing")
+        "ALTER TABLE docs ADD v vector(3) EMBED (body) USING failing, ADD w vector(3) EMBED (whole) USING failing",
+    )
     for number in range(options.kills + 1):
         stop = threading.Event()
-        threads = [threading.Thread(target=repeat, args=(step, connect(node), random.Random(rng.random()))) for step in (write, write, observe)]
+        threads = [
+            threading.Thread(target=repeat, args=(step, connect(node), random.Random(rng.random())))
+            for step in (write, write, observe)
+        ]
         for thread in threads:
             thread.start()
         time.sleep(0.5 + rng.random())
@@ -178,28 +184,53 @@ def in_a_cluster(node, options):
     with ConnectedCluster(options.ndb, f"{node.folder}/cluster", 1) as cluster:
         problems = under_kills(cluster, argparse.Namespace(**{**vars(options), "kills": (options.kills + 2) // 3}))
         with psycopg.connect(cluster.url(), options="-c follower_reads=on") as follower:
-            problems += expect("on a follower", wrong_rows(follower.execute("SELECT 'x', embed('failing', 'x')::text"), True), [])
+            problems += expect(
+                "on a follower", wrong_rows(follower.execute("SELECT 'x', embed('failing', 'x')::text"), True), []
+            )
         return problems + expect("CHECK CLUSTER", run(cluster, "CHECK CLUSTER"), [])
 
 
 def requests_and_dead_letters(node, _):
-    answers = [(503, {"retry-after": "1"}, ""), (401, {}, ""), (200, {}, '{"data": [{"embedding": [1]}]}'), (200, {}, " " * (1 << 20))]
+    answers = [
+        (503, {"retry-after": "1"}, ""),
+        (401, {}, ""),
+        (200, {}, '{"data": [{"embedding": [1]}]}'),
+        (200, {}, " " * (1 << 20)),
+    ]
     refused = {"text 7"}
     endpoint = Endpoint(lambda texts: answers.pop(0) if answers else (400, {}, "") if refused & set(texts) else None)
-    rows = run(node, endpoint.model("picky", ", model = 'small', batch_size = 10, send_dimensions = true"),
-               "CREATE TABLE notes (a text, b int, body varchar(20), v vector(3) EMBED (body) USING picky, PRIMARY KEY (a, b))",
-               "INSERT INTO notes SELECT 'a', g, 'text ' || g FROM generate_series(1, 20) g",
-               "WAIT FOR CONSUMER notes.v", "SELECT body, v::text FROM notes")
+    rows = run(
+        node,
+        endpoint.model("picky", ", model = 'small', batch_size = 10, send_dimensions = true"),
+        "CREATE TABLE notes (a text, b int, body varchar(20), v vector(3) EMBED (body) USING picky, PRIMARY KEY (a, b))",
+        "INSERT INTO notes SELECT 'a', g, 'text ' || g FROM generate_series(1, 20) g",
+        "WAIT FOR CONSUMER notes.v",
+        "SELECT body, v::text FROM notes",
+    )
     (first, key, request), (second, *_) = endpoint.requests[:2]
-    problems = (expect("the request", (key, {**request, "input": len(request["input"])}), (f"Bearer {KEY}", {"input": 10, "model": "small", "dimensions": 3}))
-                + expect("Retry-After is obeyed", second - first >= 1, True)
-                + expect("without a vector", wrong_rows(rows, True), [("text 7", None)])
-                + expect("dead letters", [row[-1] for row in run(node, "SHOW DEAD LETTERS FOR notes.v")], [{"key": {"a": "a", "b": 7}}]))
+    problems = (
+        expect(
+            "the request",
+            (key, {**request, "input": len(request["input"])}),
+            (f"Bearer {KEY}", {"input": 10, "model": "small", "dimensions": 3}),
+        )
+        + expect("Retry-After is obeyed", second - first >= 1, True)
+        + expect("without a vector", wrong_rows(rows, True), [("text 7", None)])
+        + expect(
+            "dead letters",
+            [row[-1] for row in run(node, "SHOW DEAD LETTERS FOR notes.v")],
+            [{"key": {"a": "a", "b": 7}}],
+        )
+    )
     endpoint.requests.clear()
     run(node, "UPDATE notes SET body = body WHERE b = 7", "WAIT FOR CONSUMER notes.v")
     for _ in range(2):
         run(node, "UPDATE notes SET v = NULL WHERE b = 1", "WAIT FOR CONSUMER notes.v")
-    problems += expect("only what has become pending is sent", [request["input"] for *_, request in endpoint.requests], [["text 1"]] * 2)
+    problems += expect(
+        "only what has become pending is sent",
+        [request["input"] for *_, request in endpoint.requests],
+        [["text 1"]] * 2,
+    )
     refused.clear()
     rows = run(node, "ALTER CONSUMER notes.v RETRY DEAD LETTERS", "SELECT body, v::text FROM notes")
     return problems + expect("after a retry", wrong_rows(rows, True), [])
@@ -209,59 +240,93 @@ def text_changes_during_call(node, _):
     """The call holds no lock, its lag is visible, and its vector is discarded. Triggers and policies do not concern it."""
     is_called, may_answer = threading.Event(), threading.Event()
     endpoint = Endpoint(lambda _: is_called.set() or not may_answer.wait() or None)
-    run(node, endpoint.model("slow"), "CREATE ROLE ada; GRANT USAGE ON MODEL slow TO ada",
+    run(
+        node,
+        endpoint.model("slow"),
+        "CREATE ROLE ada; GRANT USAGE ON MODEL slow TO ada",
         "CREATE TABLE races (id int PRIMARY KEY, body text, n int DEFAULT 0, v vector(3) EMBED (body) USING slow)",
         "CREATE FUNCTION counted() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.n := OLD.n + 1; RETURN NEW; END $$",
         "CREATE TRIGGER counted BEFORE UPDATE ON races FOR EACH ROW EXECUTE FUNCTION counted()",
         "ALTER TABLE races OWNER TO ada, ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY",
-        "CREATE CHANGE STREAM raced ON races", "INSERT INTO races VALUES (1, 'first')")
+        "CREATE CHANGE STREAM raced ON races",
+        "INSERT INTO races VALUES (1, 'first')",
+    )
     is_called.wait(60)
-    state = run(node, "UPDATE races SET body = 'second'", "SELECT state, lag > 0 FROM ndb_consumers WHERE name = 'races.v'")
+    state = run(
+        node, "UPDATE races SET body = 'second'", "SELECT state, lag > 0 FROM ndb_consumers WHERE name = 'races.v'"
+    )
     may_answer.set()
     versions = run(node, "WAIT FOR CONSUMER races.v", "SELECT after ->> 'body', after ->> 'v' FROM STREAM raced")
-    return (expect("during the call", state, [("running", True)])
-            + expect("versions", (len(versions), wrong_rows(versions, False), wrong_rows(versions[-1:], True)), (3, [], []))
-            + expect("trigger calls", run(node, "SELECT n FROM races"), [(1,)]))
+    return (
+        expect("during the call", state, [("running", True)])
+        + expect("versions", (len(versions), wrong_rows(versions, False), wrong_rows(versions[-1:], True)), (3, [], []))
+        + expect("trigger calls", run(node, "SELECT n FROM races"), [(1,)])
+    )
 
 
 def expired_rows(node, _):
     """A row that takes the key and the text of an expired one gets a vector."""
-    run(node, Endpoint().model("quick"),
+    run(
+        node,
+        Endpoint().model("quick"),
         "CREATE TABLE cached (body text PRIMARY KEY, v vector(3) EMBED (body) USING quick) WITH (engine = 'kv', ttl = '1 day')",
-        "INSERT INTO cached (body, expires_at) VALUES ('a', now() - interval '1 day')", "WAIT FOR CONSUMER cached.v")
-    rows = run(node, "INSERT INTO cached (body) VALUES ('a')", "WAIT FOR CONSUMER cached.v", "SELECT body, v::text FROM cached")
+        "INSERT INTO cached (body, expires_at) VALUES ('a', now() - interval '1 day')",
+        "WAIT FOR CONSUMER cached.v",
+    )
+    rows = run(
+        node, "INSERT INTO cached (body) VALUES ('a')", "WAIT FOR CONSUMER cached.v", "SELECT body, v::text FROM cached"
+    )
     return expect("after an expired row", (len(rows), wrong_rows(rows, True)), (1, []))
 
 
 def queries(node, options):
     endpoint = Endpoint()
-    run(node, endpoint.model("plain", ", batch_size = 500"), "CREATE TABLE many (id int PRIMARY KEY, body text)",
-        f"INSERT INTO many SELECT g, 'text ' || g FROM generate_series(1, {options.scan}) g")
+    run(
+        node,
+        endpoint.model("plain", ", batch_size = 500"),
+        "CREATE TABLE many (id int PRIMARY KEY, body text)",
+        f"INSERT INTO many SELECT g, 'text ' || g FROM generate_series(1, {options.scan}) g",
+    )
     started = time.monotonic()
-    rows = run(node, "ALTER TABLE many ADD v vector(3) EMBED (body) USING plain", "WAIT FOR CONSUMER many.v", "SELECT body, v::text FROM many")
+    rows = run(
+        node,
+        "ALTER TABLE many ADD v vector(3) EMBED (body) USING plain",
+        "WAIT FOR CONSUMER many.v",
+        "SELECT body, v::text FROM many",
+    )
     print(f"{len(rows)} rows filled in {time.monotonic() - started:.1f} s, with {len(endpoint.requests)} requests")
     problems = expect("old rows", wrong_rows(rows, True), [])
     run(node, "CREATE INDEX nearest ON many USING hnsw (v vector_l2_ops)")
     endpoint.requests.clear()
     nearest = "SELECT id, v <-> embed('plain', {0}) FROM many ORDER BY v <-> embed('plain', {0}) LIMIT 1"
     with connect(node) as connection:
-        problems += expect("the nearest", connection.execute(nearest.format("%(t)s"), {"t": "text 5"}).fetchall(), [(5, 0)])
+        problems += expect(
+            "the nearest", connection.execute(nearest.format("%(t)s"), {"t": "text 5"}).fetchall(), [(5, 0)]
+        )
     problems += expect("requests of a query", len(endpoint.requests), 1)
     plan = str(run(node, "EXPLAIN ANALYZE " + nearest.format("'text 6'")))
     problems += expect(f"the index is used in {plan}", "nearest" in plan, True)
-    fused = "SELECT id FROM many ORDER BY rrf(v <-> embed('plain', 'text 8'), v <=> embed('plain', 'text 8')) DESC LIMIT 1"
+    fused = (
+        "SELECT id FROM many ORDER BY rrf(v <-> embed('plain', 'text 8'), v <=> embed('plain', 'text 8')) DESC LIMIT 1"
+    )
     problems += expect("rrf", run(node, fused), [(8,)])
-    problems += expect("for each row", run(node, "SELECT count(*) FROM many WHERE id < 5 AND v = embed('plain', body)"), [(4,)])
+    problems += expect(
+        "for each row", run(node, "SELECT count(*) FROM many WHERE id < 5 AND v = embed('plain', body)"), [(4,)]
+    )
     endpoint.requests.clear()
     best = "SELECT id FROM (VALUES ('text 3'), ('text 4')) q (x), LATERAL (SELECT id FROM many WHERE id < 50 ORDER BY v <-> embed('plain', x) LIMIT 1) z"
-    problems += expect("for each outer row", (run(node, best + " ORDER BY id"), len(endpoint.requests)), ([(3,), (4,)], 2))
+    problems += expect(
+        "for each outer row", (run(node, best + " ORDER BY id"), len(endpoint.requests)), ([(3,), (4,)], 2)
+    )
     answers = [(500, {}, ""), (None, {}, "")]
     endpoint.decide = lambda _: answers.pop() if answers else None
     problems += expect("after failures", wrong_rows(run(node, "SELECT 'x', embed('plain', 'x')::text"), True), [])
     endpoint.decide = lambda _: (500, {}, "")
     problems += expect("a dead endpoint", failure_of(node, "SELECT embed('plain', 'x')"), "39000")
     endpoint.decide = lambda _: time.sleep(5)
-    problems += expect("a timeout", failure_of(node, "SET statement_timeout = 200", "SELECT embed('plain', 'x')"), "57014")
+    problems += expect(
+        "a timeout", failure_of(node, "SET statement_timeout = 200", "SELECT embed('plain', 'x')"), "57014"
+    )
     run(node, "DROP TABLE many")
     return problems
 
@@ -269,16 +334,26 @@ def queries(node, options):
 def memory_of_requests(node, options):
     """Requests to an endpoint that hangs count against the memory limit."""
     has_ended = threading.Event()
-    endpoint, small = Endpoint(lambda _: not has_ended.wait() or None), Server(options.ndb, f"{node.folder}/small", 1, ALLOW + ["--memory", "256MB"])
+    endpoint, small = (
+        Endpoint(lambda _: not has_ended.wait() or None),
+        Server(options.ndb, f"{node.folder}/small", 1, ALLOW + ["--memory", "256MB"]),
+    )
     try:
         columns = ", ".join(f"ADD v{at} vector(3) EMBED (body) USING hole" for at in range(40))
-        run(small, endpoint.model("hole", ", timeout_ms = 600000"), "CREATE TABLE wide (id int PRIMARY KEY, body text)",
-            "INSERT INTO wide SELECT g, repeat('x', 1000000) || g FROM generate_series(1, 4) g", f"ALTER TABLE wide {columns}")
+        run(
+            small,
+            endpoint.model("hole", ", timeout_ms = 600000"),
+            "CREATE TABLE wide (id int PRIMARY KEY, body text)",
+            "INSERT INTO wide SELECT g, repeat('x', 1000000) || g FROM generate_series(1, 4) g",
+            f"ALTER TABLE wide {columns}",
+        )
         deadline, is_refused = time.monotonic() + 60, False
         while not is_refused and len(endpoint.requests) < 40 and time.monotonic() < deadline:
             time.sleep(0.1)
             try:
-                is_refused = run(small, "SELECT count(*) > 0 FROM ndb_consumers WHERE last_error LIKE '%memory%'") == [(True,)]
+                is_refused = run(small, "SELECT count(*) > 0 FROM ndb_consumers WHERE last_error LIKE '%memory%'") == [
+                    (True,)
+                ]
             except psycopg.errors.OutOfMemory:
                 is_refused = True
         return expect("some requests wait for memory", is_refused, True)
@@ -290,8 +365,15 @@ def memory_of_requests(node, options):
 def copies_and_secrets(node, options):
     file = f"{node.folder}/dump.sql"
     ndb = lambda *arguments: subprocess.run([options.ndb, *arguments], check=True, capture_output=True)
-    run(node, "ALTER CONSUMER notes.v PAUSE", "UPDATE notes SET body = 'pending' WHERE b = 1", "UPDATE notes SET v = '[1,2,3]' WHERE b = 2",
-        "CREATE EXTENSION pg_stat_statements", "CREATE MATERIALIZED VIEW asked AS SELECT embed('picky', 'x') AS v", f"BACKUP TO '{node.folder}/backup'")
+    run(
+        node,
+        "ALTER CONSUMER notes.v PAUSE",
+        "UPDATE notes SET body = 'pending' WHERE b = 1",
+        "UPDATE notes SET v = '[1,2,3]' WHERE b = 2",
+        "CREATE EXTENSION pg_stat_statements",
+        "CREATE MATERIALIZED VIEW asked AS SELECT embed('picky', 'x') AS v",
+        f"BACKUP TO '{node.folder}/backup'",
+    )
     ndb("dump", file, "--url", node.url())
     ndb("restore", f"{node.folder}/backup", "--data-dir", f"{node.folder}/restored")
     problems = []
@@ -302,15 +384,23 @@ def copies_and_secrets(node, options):
                 run(copy, "CREATE ROLE ada")
                 ndb("load", file, "--url", copy.url())
             run(copy, "RESUME JOBS")
-            for query in ("SHOW MODELS WITH SECRETS", "SELECT table_name, column_name, source_column, model FROM ndb_embeddings ORDER BY 1, 2",
-                          "SELECT name FROM ndb_consumers WHERE state = 'paused'"):
+            for query in (
+                "SHOW MODELS WITH SECRETS",
+                "SELECT table_name, column_name, source_column, model FROM ndb_embeddings ORDER BY 1, 2",
+                "SELECT name FROM ndb_consumers WHERE state = 'paused'",
+            ):
                 problems += expect(f"{name}: {query}", run(copy, query), run(node, query))
             rows = run(copy, "ALTER CONSUMER notes.v RESUME", "WAIT FOR CONSUMERS", "SELECT body, v::text FROM notes")
             problems += expect(f"{name}: vectors", wrong_rows(rows, True), [("text 2", "[1,2,3]")])
         finally:
             copy.kill()
-    for wrong in ("CREATE MODEL m WITH (api_key = '{}')", "CREATE MODEL m WITH (api_key '{}')", "CREATE MODEL m WITH (api_key = '{}", "ALTER MODEL picky SET (batch_size = '{}')",
-                  "CREATE OR REPLACE MODEL m WITH (api_key = '{}')"):
+    for wrong in (
+        "CREATE MODEL m WITH (api_key = '{}')",
+        "CREATE MODEL m WITH (api_key '{}')",
+        "CREATE MODEL m WITH (api_key = '{}",
+        "ALTER MODEL picky SET (batch_size = '{}')",
+        "CREATE OR REPLACE MODEL m WITH (api_key = '{}')",
+    ):
         problems += expect(f"refused: {wrong}", bool(failure_of(node, wrong.format(KEY))), True)
     statistics = "SELECT query FROM pg_stat_statements"
     shown = str([run(node, query) for query in ("TABLE ndb_audit", "SHOW MODELS", "TABLE ndb_consumers", statistics)])
@@ -319,9 +409,18 @@ def copies_and_secrets(node, options):
 
 
 TEXTS = [
-    "How do I keep my database fast?", "a", " ", "Crème brûlée in Zürich, ÅNGSTRÖM and İstanbul; ΟΔΟΣ", "東京は日本の首都です。한국어 العربية हिन्दी",
-    "don't e-mail me@example.com: $5.99 (50%) ^_^ «quoted» — dash…", "tabs\tand\nlines\u00a0and\u200bzero\x07width\ufffd", "emoji 🙂 ∑ ℝ ﬁ ①",
-    "a [SEP] b [MASK] [cls]", "x" * 101 + " " + "y" * 100, "pneumonoultramicroscopicsilicovolcanoconiosis", "The cat sat on the mat, again. " * 200,
+    "How do I keep my database fast?",
+    "a",
+    " ",
+    "Crème brûlée in Zürich, ÅNGSTRÖM and İstanbul; ΟΔΟΣ",
+    "東京は日本の首都です。한국어 العربية हिन्दी",
+    "don't e-mail me@example.com: $5.99 (50%) ^_^ «quoted» — dash…",
+    "tabs\tand\nlines\u00a0and\u200bzero\x07width\ufffd",
+    "emoji 🙂 ∑ ℝ ﬁ ①",
+    "a [SEP] b [MASK] [cls]",
+    "x" * 101 + " " + "y" * 100,
+    "pneumonoultramicroscopicsilicovolcanoconiosis",
+    "The cat sat on the mat, again. " * 200,
 ]
 
 
@@ -346,8 +445,13 @@ def local_provider(node, options):
     # Both are normalised, which this checks too.
     cosines = [float(expected[at % len(texts)] @ json.loads(v)) for at, (v,) in enumerate(found)]
     print(f"{len(cosines)} vectors, the least cosine is {min(cosines):.7f}")
-    wrong = [failure_of(node, f"CREATE MODEL m WITH (provider = 'local', model = '{model}')") for model in ("../up", "/nowhere")]
-    return expect("wrong names", wrong, ["39000"] * 2) + expect("cosines", [(texts[at % len(texts)], c) for at, c in enumerate(cosines) if abs(1 - c) > 0.001], [])
+    wrong = [
+        failure_of(node, f"CREATE MODEL m WITH (provider = 'local', model = '{model}')")
+        for model in ("../up", "/nowhere")
+    ]
+    return expect("wrong names", wrong, ["39000"] * 2) + expect(
+        "cosines", [(texts[at % len(texts)], c) for at, c in enumerate(cosines) if abs(1 - c) > 0.001], []
+    )
 
 
 def main():
@@ -356,11 +460,21 @@ def main():
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 30))
     parser.add_argument("--kills", type=int, default=30, help="of the server; a third as many of a cluster's leader")
     parser.add_argument("--rows", type=int, default=500, help="that exist before the embedding, in the test with kills")
-    parser.add_argument("--scan", type=int, default=20000, help="the same without failures; a step of the scan has 8,192")
+    parser.add_argument(
+        "--scan", type=int, default=20000, help="the same without failures; a step of the scan has 8,192"
+    )
     parser.add_argument("--cluster", action="store_true", help="also run in a cluster")
     parser.add_argument("--local", action="store_true", help="test the local provider instead")
     options = parser.parse_args()
-    checks = [under_kills, requests_and_dead_letters, text_changes_during_call, expired_rows, queries, memory_of_requests, copies_and_secrets]
+    checks = [
+        under_kills,
+        requests_and_dead_letters,
+        text_changes_during_call,
+        expired_rows,
+        queries,
+        memory_of_requests,
+        copies_and_secrets,
+    ]
     checks += [in_a_cluster] * options.cluster
     settings = ["--shards", "4", "--outbound-allow", "127.0.0.1,huggingface.co"]
     node, results = Server(options.ndb, cores=2, options=settings), []

@@ -36,7 +36,9 @@ class Shape:
             for part in body.split(")),((") if kind == "POLYGON" else [body]:
                 chains = [chain(found) for found in re.findall(r"[-\d][^()]*", part)]
                 if kind == "POLYGON":
-                    self.polygons.append([edge for ring in chains for edge in zip(ring, ring[1:]) if edge[0] != edge[1]])
+                    self.polygons.append(
+                        [edge for ring in chains for edge in zip(ring, ring[1:]) if edge[0] != edge[1]]
+                    )
                 else:
                     self.points += [points[0] for points in chains if len(set(points)) == 1]
                     self.lines += [points for points in chains if len(set(points)) > 1]

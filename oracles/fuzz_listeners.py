@@ -85,7 +85,12 @@ def http_client(address):
 def native_client(ndb):
     def run(address):
         url = f"ndb://{SUPERUSER}@{address}"
-        subprocess.run([ndb, "sql", "--url", url, "-c", "SELECT 1"], capture_output=True, check=True, env={**os.environ, "PGPASSWORD": PASSWORD})
+        subprocess.run(
+            [ndb, "sql", "--url", url, "-c", "SELECT 1"],
+            capture_output=True,
+            check=True,
+            env={**os.environ, "PGPASSWORD": PASSWORD},
+        )
 
     return run
 
@@ -231,14 +236,20 @@ def main():
                 before = settle(server, 0, 0)
                 until = time.monotonic() + options.seconds
                 address = getattr(server, kind)
-                fuzzers = [Fuzzer(kind, address, messages[kind], tls and hello, until, f"{options.seed} {kind} {tls} {n}") for n in range(THREADS)]
+                fuzzers = [
+                    Fuzzer(kind, address, messages[kind], tls and hello, until, f"{options.seed} {kind} {tls} {n}")
+                    for n in range(THREADS)
+                ]
                 for fuzzer in fuzzers:
                     fuzzer.start()
                 for fuzzer in fuzzers:
                     fuzzer.join()
                 problems = check(server, clients, before)
                 sent = sum(fuzzer.sent for fuzzer in fuzzers)
-                print(f"{kind}{' over TLS' * tls}: {sent} connections, memory {before[1]} kB, then {server.status('VmRSS')} kB", flush=True)
+                print(
+                    f"{kind}{' over TLS' * tls}: {sent} connections, memory {before[1]} kB, then {server.status('VmRSS')} kB",
+                    flush=True,
+                )
                 for problem in problems:
                     print(f"  {problem}")
                 passed, failed = passed + (not problems), failed + bool(problems)

@@ -69,7 +69,9 @@ def propagated(graph, iterations):
     labels = {vertex: vertex for vertex in graph}
     for _ in range(iterations):
         counts = {v: collections.Counter(labels[other] for _, other in graph.edges(v)) for v in graph}
-        labels = {v: min(seen, key=lambda label: (-seen[label], label), default=labels[v]) for v, seen in counts.items()}
+        labels = {
+            v: min(seen, key=lambda label: (-seen[label], label), default=labels[v]) for v, seen in counts.items()
+        }
     return labels
 
 
@@ -100,15 +102,22 @@ class Run:
     def compare(self, call, column, wanted, *parameters, tolerance=1e-9):
         got = self.ask(call, column, *parameters)
         same = lambda a, b: math.isclose(a, b, rel_tol=tolerance, abs_tol=1e-11) if isinstance(a, float) else a == b
-        wrong = [k for k in got.keys() | wanted.keys() if k not in got or k not in wanted or not same(got[k], wanted[k])]
+        wrong = [
+            k for k in got.keys() | wanted.keys() if k not in got or k not in wanted or not same(got[k], wanted[k])
+        ]
         self.check(not wrong, f"{column} of {call}: {[(k, got.get(k), wanted.get(k)) for k in wrong[:3]]}")
 
     def create(self, key_type, vertices, edges, engine=ENGINES[0]):
         """The graph g. An edge is a source, a destination and a weight."""
         self.db.execute("DROP TABLE IF EXISTS v, e CASCADE")
         self.db.execute(f"CREATE TABLE v (id {key_type} PRIMARY KEY, n int) WITH (engine = '{engine}')")
-        self.db.execute(f"CREATE TABLE e (n int PRIMARY KEY, a {key_type}, b {key_type}, w float8) WITH (engine = '{engine}')")
-        for table, rows in [("v", [(key, n) for n, key in enumerate(vertices)]), ("e", [(n, *e) for n, e in enumerate(edges)])]:
+        self.db.execute(
+            f"CREATE TABLE e (n int PRIMARY KEY, a {key_type}, b {key_type}, w float8) WITH (engine = '{engine}')"
+        )
+        for table, rows in [
+            ("v", [(key, n) for n, key in enumerate(vertices)]),
+            ("e", [(n, *e) for n, e in enumerate(edges)]),
+        ]:
             with self.db.cursor().copy(f"COPY {table} FROM STDIN") as copy:
                 for row in rows:
                     copy.write_row(row)
@@ -118,7 +127,9 @@ class Run:
         )
 
     def graphalytics(self):
-        folder = outside_data.find(self.options.data, "suites/graphalytics", "get the validation graphs of github.com/ldbc/ldbc_graphalytics")
+        folder = outside_data.find(
+            self.options.data, "suites/graphalytics", "get the validation graphs of github.com/ldbc/ldbc_graphalytics"
+        )
         if not folder:
             return
         for kind in ["dir", "undir"]:
@@ -127,7 +138,9 @@ class Run:
             self.validate(example, kind, answers, source={"dir": 1, "undir": 2}[kind], iterations=2)
             for name in answers:
                 iterations = {"dir": 14, "undir": 26}[kind] if name == "pr" else 5
-                self.validate(folder / name / f"{kind}-input", kind, {name: folder / name / f"{kind}-output"}, 1, iterations)
+                self.validate(
+                    folder / name / f"{kind}-input", kind, {name: folder / name / f"{kind}-output"}, 1, iterations
+                )
 
     def validate(self, stem, kind, answers, source, iterations):
         if Path(f"{stem}.e").exists():
@@ -179,22 +192,39 @@ class Run:
             layers = nx.bfs_layers(followed, sources)
             depths = {vertex: depth for depth, layer in enumerate(layers) for vertex in layer}
             compare(f"bfs('g', sources => %s, {way})", "depth", depths, sources)
-            compare(f"bfs('g', %s, {way}, max_depth => 2)", "depth", nx.single_source_shortest_path_length(followed, sources[0], 2), sources[0])
+            compare(
+                f"bfs('g', %s, {way}, max_depth => 2)",
+                "depth",
+                nx.single_source_shortest_path_length(followed, sources[0], 2),
+                sources[0],
+            )
             distances = nx.multi_source_dijkstra_path_length(lightest, sources, weight="w")
             call = f"sssp('g', sources => %s, weight => 'w', {way})"
             compare(call, "distance", distances, sources)
             is_parent = lambda v, p: v in sources if p is None else distances[p] + lightest[p][v]["w"] == distances[v]
-            self.check(all(is_parent(*pair) for pair in self.ask(call, "parent", sources).items()), f"parents of {call}")
+            self.check(
+                all(is_parent(*pair) for pair in self.ask(call, "parent", sources).items()), f"parents of {call}"
+            )
             for weight in [None, "w"]:
                 options = way + (", weight => 'w'" if weight else "")
                 exact = f"{options}, tolerance => 1e-14"
                 compare(f"pagerank('g', {exact})", "rank", self.ranks(followed, weight), tolerance=1e-6)
-                compare(f"pagerank('g', sources => %s, damping => 0.7, {exact})", "rank", self.ranks(followed, weight, sources, 0.7), sources, tolerance=1e-6)
+                compare(
+                    f"pagerank('g', sources => %s, damping => 0.7, {exact})",
+                    "rank",
+                    self.ranks(followed, weight, sources, 0.7),
+                    sources,
+                    tolerance=1e-6,
+                )
                 compare(f"closeness('g', {options})", "centrality", nx.closeness_centrality(lightest, distance=weight))
                 if len(graph) > self.options.betweenness_vertices:
                     continue
                 normalized = weight is None
-                compare(f"betweenness('g', {options}, normalized => {normalized})", "centrality", nx.betweenness_centrality(lightest, None, normalized, weight))
+                compare(
+                    f"betweenness('g', {options}, normalized => {normalized})",
+                    "centrality",
+                    nx.betweenness_centrality(lightest, None, normalized, weight),
+                )
         self.ask("louvain('g', weight => 'w')", "community")
 
     def atlas(self, count):
@@ -237,8 +267,13 @@ class Run:
                 self.db.execute("INSERT INTO e VALUES (-1, %s, %s, %s)", edges[-1])
             if state == "under policies":
                 self.db.execute("CREATE ROLE reader; GRANT SELECT ON v, e TO reader")
-                for table, condition in [("v", "mod(n, 5) <> 4"), ("e", "n NOT IN (SELECT generate_series(6, 999, 7))")]:
-                    self.db.execute(f"ALTER TABLE {table} ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON {table} USING ({condition})")
+                for table, condition in [
+                    ("v", "mod(n, 5) <> 4"),
+                    ("e", "n NOT IN (SELECT generate_series(6, 999, 7))"),
+                ]:
+                    self.db.execute(
+                        f"ALTER TABLE {table} ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON {table} USING ({condition})"
+                    )
                 self.db.execute("SET LOCAL ROLE reader")
             graph = nx.MultiDiGraph()
             graph.add_nodes_from(vertices)
@@ -295,8 +330,15 @@ def main():
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--graphs", type=int, default=120, help="random graphs for each server")
     parser.add_argument("--cores", default="1,2,4", help="one server for each; the first also gets the data sets")
-    parser.add_argument("--atlas-edges", default="2000,30000", help="a graph of the first so many edges, for each number")
-    parser.add_argument("--betweenness-vertices", type=int, default=3000, help="larger graphs get no betweenness:\nNetworkX needs many minutes for the whole atlas")
+    parser.add_argument(
+        "--atlas-edges", default="2000,30000", help="a graph of the first so many edges, for each number"
+    )
+    parser.add_argument(
+        "--betweenness-vertices",
+        type=int,
+        default=3000,
+        help="larger graphs get no betweenness:\nNetworkX needs many minutes for the whole atlas",
+    )
     parser.add_argument("--atlas-directions", default="out", help="of out, in and both")
     parser.add_argument("--times", action="store_true", help="print the time of each step")
     run = Run(options := parser.parse_args())

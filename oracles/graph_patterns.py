@@ -56,26 +56,37 @@ def schema(reader, engine):
     for table in [*VERTICES, *EDGES]:
         yield f"GRANT ALL ON {table} TO {reader}"
         yield f"ALTER TABLE {table} ENABLE ROW LEVEL SECURITY"
-        seen = "eid % 7 <> 0" if table in EDGES else "uid NOT IN (SELECT generate_series(0, 9000, 6))" if table == "t" else "uid % 6 <> 0"
+        seen = (
+            "eid % 7 <> 0"
+            if table in EDGES
+            else "uid NOT IN (SELECT generate_series(0, 9000, 6))"
+            if table == "t"
+            else "uid % 6 <> 0"
+        )
         yield f"CREATE POLICY seen ON {table} USING ({seen})"
 
 
 def property_graph():
     def labels(table, properties):
         shared = "uid, n" if table in VERTICES else "eid, w"
-        return " ".join(f"LABEL {label} PROPERTIES ({properties if label == table else shared})" for label in labels_of(table))
+        return " ".join(
+            f"LABEL {label} PROPERTIES ({properties if label == table else shared})" for label in labels_of(table)
+        )
 
     def end(table, prefix):
         vertex = EDGES[table][prefix == "d"]
         return f"KEY ({', '.join(ends_of(table, prefix))}) REFERENCES {vertex} ({', '.join(VERTICES[vertex])})"
 
     vertices = [f"{table} {labels(table, ', '.join(['uid', 'n', *key]))}" for table, key in VERTICES.items()]
-    edges = [f"{table} SOURCE {end(table, 's')} DESTINATION {end(table, 'd')} {labels(table, 'eid, w')}" for table in EDGES]
+    edges = [
+        f"{table} SOURCE {end(table, 's')} DESTINATION {end(table, 'd')} {labels(table, 'eid, w')}" for table in EDGES
+    ]
     return f"CREATE PROPERTY GRAPH g VERTEX TABLES ({', '.join(vertices)}) EDGE TABLES ({', '.join(edges)})"
 
 
 def reference_views(reader):
     """All visible vertices, and the edges between them. `shown` is the key as paths show it."""
+
     def shown(columns):
         return f"{columns[0]}::text" if len(columns) == 1 else f"ROW({', '.join(columns)})::text"
 
@@ -84,12 +95,16 @@ def reference_views(reader):
         return f"SELECT uid, n, {columns}, {shown(key)} AS shown, ARRAY{labels_of(table)} AS labels FROM {table}"
 
     def edge(table):
-        joins = "".join(f" JOIN {vertex} {prefix} ON ({', '.join(ends_of(table, prefix))}) = ({', '.join(f'{prefix}.{c}' for c in VERTICES[vertex])})"
-                        for prefix, vertex in zip("sd", EDGES[table]))
+        joins = "".join(
+            f" JOIN {vertex} {prefix} ON ({', '.join(ends_of(table, prefix))}) = ({', '.join(f'{prefix}.{c}' for c in VERTICES[vertex])})"
+            for prefix, vertex in zip("sd", EDGES[table])
+        )
         key = ends_of(table, "s") + ends_of(table, "d") if table in KEYLESS else ["eid"]
         return f"SELECT eid, w, s.uid AS s, d.uid AS d, {shown(key)} AS shown, ARRAY{labels_of(table)} AS labels FROM {table}{joins}"
 
-    yield "CREATE VIEW vertex WITH (security_invoker) AS " + " UNION ALL ".join(vertex(*item) for item in VERTICES.items())
+    yield "CREATE VIEW vertex WITH (security_invoker) AS " + " UNION ALL ".join(
+        vertex(*item) for item in VERTICES.items()
+    )
     yield "CREATE VIEW edge WITH (security_invoker) AS " + " UNION ALL ".join(map(edge, EDGES))
     yield f"GRANT SELECT ON vertex, edge TO {reader}"
 
@@ -105,7 +120,10 @@ class Rows:
 
     def vertices(self):
         for at, table in enumerate(VERTICES):
-            rows = [f"({3 * number + at}, {self.draw.choice([0, 1, 2, 3, 'NULL'])}, {self.key(table, number)})" for number in range(self.size)]
+            rows = [
+                f"({3 * number + at}, {self.draw.choice([0, 1, 2, 3, 'NULL'])}, {self.key(table, number)})"
+                for number in range(self.size)
+            ]
             yield f"INSERT INTO {table} VALUES {', '.join(rows)}"
 
     def end(self, table, vertex):
@@ -120,7 +138,9 @@ class Rows:
             rows = []
             for _ in range(max(1, round(self.size * share * (1.3 if ends[0] == ends[1] else 0.5)))):
                 self.edges += 1
-                rows.append(f"({self.edges}, {self.draw.randrange(6)}, {self.end(table, ends[0])}, {self.end(table, ends[1])})")
+                rows.append(
+                    f"({self.edges}, {self.draw.randrange(6)}, {self.end(table, ends[0])}, {self.end(table, ends[1])})"
+                )
             yield f"INSERT INTO {table} VALUES {', '.join(rows)}"
 
     def changes(self):
@@ -140,7 +160,11 @@ class Element:
 
     def text(self):
         condition = " AND ".join(c.format(self.name) for c in self.conditions)
-        return self.name + (f" IS {' | '.join(self.labels)}" if self.labels else "") + (f" WHERE {condition}" if condition else "")
+        return (
+            self.name
+            + (f" IS {' | '.join(self.labels)}" if self.labels else "")
+            + (f" WHERE {condition}" if condition else "")
+        )
 
     def test(self, alias):
         labels = [f"{alias}.labels && ARRAY{self.labels}"] if self.labels else []
@@ -161,7 +185,9 @@ class Hop:
         if not self.bounds:
             return text
         low, high = self.bounds
-        short = {(0, None): "*", (1, None): "+", (low, low): f"{{{low}}}", (0, high or -1): f"{{,{high}}}"}.get(self.bounds)
+        short = {(0, None): "*", (1, None): "+", (low, low): f"{{{low}}}", (0, high or -1): f"{{,{high}}}"}.get(
+            self.bounds
+        )
         return text + (short if short and draw.random() < 0.7 else f"{{{low},{'' if high is None else high}}}")
 
     def steps(self):
@@ -174,12 +200,14 @@ class Hop:
         """A WITH query of this hop's paths: their ends, vertices, edges and cost."""
         low, high = self.bounds or (1, 1)
         guard = {"WALK": "true", "TRAIL": "eid <> ALL (ids)", "ACYCLIC": "s.r <> h.l AND s.r <> ALL (uids)"}[mode]
-        return (f"{name}_all (l, r, uids, ids, keys, edge_keys, cost) AS ("
-                "SELECT uid, uid, '{}'::int[], '{}'::int[], '{}'::text[], '{}'::text[], 0 FROM vs UNION ALL "
-                "SELECT h.l, s.r, uids || s.r, ids || eid, keys || v.shown, edge_keys || s.shown, cost + w "
-                f"FROM {name}_all h JOIN ({self.steps()}) s ON s.l = h.r JOIN vs v ON v.uid = s.r "
-                f"WHERE {guard} AND cardinality(ids) < {99 if high is None else high}), "
-                f"{name} AS MATERIALIZED (SELECT * FROM {name}_all WHERE cardinality(ids) >= {low})")
+        return (
+            f"{name}_all (l, r, uids, ids, keys, edge_keys, cost) AS ("
+            "SELECT uid, uid, '{}'::int[], '{}'::int[], '{}'::text[], '{}'::text[], 0 FROM vs UNION ALL "
+            "SELECT h.l, s.r, uids || s.r, ids || eid, keys || v.shown, edge_keys || s.shown, cost + w "
+            f"FROM {name}_all h JOIN ({self.steps()}) s ON s.l = h.r JOIN vs v ON v.uid = s.r "
+            f"WHERE {guard} AND cardinality(ids) < {99 if high is None else high}), "
+            f"{name} AS MATERIALIZED (SELECT * FROM {name}_all WHERE cardinality(ids) >= {low})"
+        )
 
 
 @dataclass
@@ -208,7 +236,9 @@ class Patterns:
         return self.draw.random() < probability
 
     def labels(self, table, others):
-        return self.draw.choice([[table], [table], [table], labels_of(table)[-1:], [table, self.draw.choice(list(others))], []])
+        return self.draw.choice(
+            [[table], [table], [table], labels_of(table)[-1:], [table, self.draw.choice(list(others))], []]
+        )
 
     def vertex(self, table, selective):
         draw, number = self.draw, self.draw.randrange(self.size)
@@ -218,7 +248,11 @@ class Patterns:
         name = f"v{len(self.tables)}"
         self.tables[name] = table
         key = {"p": f"{{}}.pid = {number}", "t": f"{{}}.tid = 'v{number}'", "c": f"{{}}.cx = {number // 2}"}[table]
-        few = [key, key, f"{{}}.uid IN ({', '.join(str(draw.randrange(3 * self.size)) for _ in range(draw.choice([4, 30])))})"]
+        few = [
+            key,
+            key,
+            f"{{}}.uid IN ({', '.join(str(draw.randrange(3 * self.size)) for _ in range(draw.choice([4, 30])))})",
+        ]
         some = ["{}.n < 2", "{}.n IS NOT NULL", "{}.uid IN (SELECT uid FROM p WHERE n > 0)", "{}.uid % 2 = 0"]
         conditions = [draw.choice(few)] if self.chance(selective) else [draw.choice(some)] if self.chance(0.3) else []
         return Element(name, self.labels(table, VERTICES), conditions)
@@ -246,7 +280,12 @@ class Patterns:
             is_quantified = selector or self.chance(0.5)
             hop, table = self.hop(table, self.bounds(mode != "WALK" or selector) if is_quantified else None)
             # There are too many long trails.
-            if mode != "WALK" and hop.bounds and hop.bounds[1] is None and (hop.arrow == "-" or len(hop.edge.labels) != 1):
+            if (
+                mode != "WALK"
+                and hop.bounds
+                and hop.bounds[1] is None
+                and (hop.arrow == "-" or len(hop.edge.labels) != 1)
+            ):
                 hop.bounds = (hop.bounds[0], 4)
             hop.is_abbreviated = not (selector or hop.edge.labels or hop.edge.conditions) and self.chance(0.6)
             path.hops.append(hop)
@@ -269,7 +308,11 @@ def reference_query(paths, condition, columns):
             queries.append(hop.paths(name, path.mode))
             terms.append(f"{name}.l = {left.name}.uid AND {name}.r = {right.name}.uid")
         if path.mode != "WALK":
-            items = joined(path, "ids", "'{}'::int[]") if path.mode == "TRAIL" else joined(path, "uids", f"ARRAY[{path.vertices[0].name}.uid]")
+            items = (
+                joined(path, "ids", "'{}'::int[]")
+                if path.mode == "TRAIL"
+                else joined(path, "uids", f"ARRAY[{path.vertices[0].name}.uid]")
+            )
             terms.append(f"(SELECT count(*) = count(DISTINCT x) FROM unnest({items}) x)")
     return f"{', '.join(queries)} SELECT {columns} FROM {', '.join(tables.values())} WHERE {' AND '.join(terms)}"
 
@@ -328,9 +371,11 @@ class Run:
         """The rows from NodeDB. Half of the statements have their integers as parameters."""
         parameters = []
         if self.draw.random() < 0.5:
+
             def parameter(found):
                 parameters.append(int(found[2]))
                 return f"{found[1]}${len(parameters)}"
+
             sql = PARAMETERS.sub(parameter, sql)
         self.sql = f"{sql}  -- {parameters}"
         return psycopg.RawCursor(self.db).execute(sql, parameters).fetchall()
@@ -361,7 +406,9 @@ class Run:
                 vertex.conditions = [draw.choice(["{}.uid = o.x", "{}.uid = 9 - o.x"])]
         values = list(values_of(paths, patterns.tables))
         chosen = [(f"{a}.uid",) * 2] + draw.choices(values, k=draw.randint(1, 2))
-        own, theirs = (", ".join(f"{pair[side]} AS {name}" for pair, name in zip(chosen, ["first", "c0", "c1"])) for side in (0, 1))
+        own, theirs = (
+            ", ".join(f"{pair[side]} AS {name}" for pair, name in zip(chosen, ["first", "c0", "c1"])) for side in (0, 1)
+        )
         query = form.replace("{}", f"({reference_query(paths, f'({condition})', theirs)}) m")
         expected = self.reference.execute(f"SELECT * FROM ({query}) q LIMIT {ROWS_MAX + 1}").fetchall()
         if len(expected) <= ROWS_MAX:
@@ -382,13 +429,21 @@ class Run:
             oracle, best = "PostgreSQL", self.best_paths(path)
         if is_large and hop.bounds[1] is not None and patterns.chance(0.4):
             path.selector = ""
-            found = self.ask(f"SELECT DISTINCT * FROM GRAPH_TABLE (g MATCH {path.text(draw)} COLUMNS ({a}.uid AS a, {b}.uid AS b))")
+            found = self.ask(
+                f"SELECT DISTINCT * FROM GRAPH_TABLE (g MATCH {path.text(draw)} COLUMNS ({a}.uid AS a, {b}.uid AS b))"
+            )
             return self.judge(oracle, list(best), found)
         score = "path_cost(p)::int" if selector == "ANY CHEAPEST" else "path_length(p)"
-        edges = f", coalesce(array_agg({hop.edge.name}.eid), '{{}}')" if patterns.chance(0.3 if is_large else 0.7) else ""
-        found = self.ask(f"SELECT * FROM GRAPH_TABLE (g MATCH {path.text(draw)} COLUMNS ({a}.uid, {b}.uid, {score}{edges}))")
+        edges = (
+            f", coalesce(array_agg({hop.edge.name}.eid), '{{}}')" if patterns.chance(0.3 if is_large else 0.7) else ""
+        )
+        found = self.ask(
+            f"SELECT * FROM GRAPH_TABLE (g MATCH {path.text(draw)} COLUMNS ({a}.uid, {b}.uid, {score}{edges}))"
+        )
         if selector == "ALL SHORTEST":
-            expected = [(*ends, score, ids)[: 3 + bool(edges)] for ends, (score, paths) in best.items() for ids in paths()]
+            expected = [
+                (*ends, score, ids)[: 3 + bool(edges)] for ends, (score, paths) in best.items() for ids in paths()
+            ]
             return self.judge(oracle, expected, found)
         self.judge(oracle, [(*ends, score) for ends, (score, _) in best.items()], [row[:3] for row in found])
         if edges and (wrong := [row for row in found if not is_valid(path, steps, *row)]):
@@ -399,14 +454,19 @@ class Run:
         a, b = (vertex.name for vertex in path.vertices)
         score = "cost" if path.selector == "ANY CHEAPEST" else "cardinality(ids)"
         found = collections.defaultdict(lambda: collections.defaultdict(list))
-        for left, right, value, ids in self.reference.execute(reference_query([path], "true", f"{a}.uid, {b}.uid, {score}, ids")):
+        for left, right, value, ids in self.reference.execute(
+            reference_query([path], "true", f"{a}.uid, {b}.uid, {score}, ids")
+        ):
             found[left, right][value].append(ids)
         return {ends: (min(paths), paths[min(paths)].copy) for ends, paths in found.items()}
 
     def best_walks(self, path, steps):
         """The same for walks. The graph has a copy for each length that the bounds tell apart, and a node for each edge."""
         (low, high), is_cheapest = path.hops[0].bounds, path.selector == "ANY CHEAPEST"
-        lefts, rights = ([uid for uid, in self.reference.execute(f"SELECT uid FROM vertex v WHERE {end.test('v')}")] for end in path.vertices)
+        lefts, rights = (
+            [uid for (uid,) in self.reference.execute(f"SELECT uid FROM vertex v WHERE {end.test('v')}")]
+            for end in path.vertices
+        )
         graph, layers = networkx.DiGraph(), range((low if high is None else high) + 1)
         graph.add_nodes_from((left, 0) for left in lefts)
         for layer in layers if high is None else layers[:-1]:
@@ -454,7 +514,9 @@ class Run:
         self.questions(size, count // 2)
         self.both([f"BEGIN ISOLATION LEVEL {self.draw.choice(['REPEATABLE READ', 'SERIALIZABLE'])}", *rows.changes()])
         with self.connect() as other:
-            other.execute("DELETE FROM pt WHERE eid % 2 = 0; DELETE FROM c WHERE uid % 4 = 0; UPDATE tt SET stid = 'v0' WHERE eid % 3 = 0")
+            other.execute(
+                "DELETE FROM pt WHERE eid % 2 = 0; DELETE FROM c WHERE uid % 4 = 0; UPDATE tt SET stid = 'v0' WHERE eid % 3 = 0"
+            )
         self.round, self.in_transaction = f"{name}, in a transaction", True
         self.questions(size, count // 2)
         self.both(["ROLLBACK"])
@@ -464,7 +526,11 @@ class Run:
 
     def run(self, name, engine, count):
         self.db = self.connect()
-        for sql in [f"CREATE ROLE {self.reader}", *schema(self.reader, f" WITH (engine = '{engine}')"), property_graph()]:
+        for sql in [
+            f"CREATE ROLE {self.reader}",
+            *schema(self.reader, f" WITH (engine = '{engine}')"),
+            property_graph(),
+        ]:
             self.db.execute(sql)
         self.db.execute("SET statement_timeout = '60s'")
         graphs = max(2, count // 80)
@@ -490,7 +556,9 @@ def is_valid(path, steps, left, right, score, ids):
         vertices.append(end)
         cost += w if path.selector == "ANY CHEAPEST" else 1
     distinct = {"WALK": [], "TRAIL": ids, "ACYCLIC": vertices}[path.mode]
-    return (vertices[-1], cost, len(set(distinct))) == (right, score, len(distinct)) and low <= len(ids) <= (len(ids) if high is None else high)
+    return (vertices[-1], cost, len(set(distinct))) == (right, score, len(distinct)) and low <= len(ids) <= (
+        len(ids) if high is None else high
+    )
 
 
 def main():
@@ -500,7 +568,9 @@ def main():
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--patterns", type=int, default=5000, help="for all servers together")
     parser.add_argument("--large", type=int, default=60, help="vertices in each table of the large graphs")
-    parser.add_argument("--servers", default="1:document_strict,2:columnar,4:document_strict", help="cores and engine of each")
+    parser.add_argument(
+        "--servers", default="1:document_strict,2:columnar,4:document_strict", help="cores and engine of each"
+    )
     parser.add_argument("--failures", type=int, default=5, help="stop after so many")
     options = parser.parse_args()
     run, servers = Run(options), options.servers.split(",")

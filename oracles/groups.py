@@ -70,5 +70,7 @@ class GroupCounter:
         for what, queries in pairs.items():
             kept, truth = (sorted(connection.execute(query).fetchall()) for query in queries)
             if kept != truth:
-                found.append(f"{what}: {len(kept)} rows, expected {len(truth)}; differing: {sorted(set(kept) ^ set(truth))[:5]}")
+                found.append(
+                    f"{what}: {len(kept)} rows, expected {len(truth)}; differing: {sorted(set(kept) ^ set(truth))[:5]}"
+                )
         return found

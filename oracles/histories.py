@@ -378,7 +378,11 @@ class History:
         seconds = self.options.seconds * self.r.uniform(0.7, 1.3)
         until = time.monotonic() + 2 * seconds
         clients = [Client(self, number, server.pg, until) for number in range(CLIENTS)]
-        others = [threading.Thread(target=self.change, args=(server.pg,))] if self.seed % 2 and not self.options.steady else []
+        others = (
+            [threading.Thread(target=self.change, args=(server.pg,))]
+            if self.seed % 2 and not self.options.steady
+            else []
+        )
         for thread in clients + others:
             thread.start()
         time.sleep(seconds)
@@ -430,7 +434,7 @@ class History:
         if listed != sorted(ask("SELECT value, list FROM entries")):
             self.problems.append("in the end the entries are not those of the lists")
         for table, column in [("entries", "value"), ("registers", "value"), ("registers", "tag")]:
-            all_ = [value for value, in ask(f"SELECT {column} FROM {table}") if value is not None]
+            all_ = [value for (value,) in ask(f"SELECT {column} FROM {table}") if value is not None]
             if len(all_) != len(set(all_)):
                 self.problems.append(f"{table}.{column} is not unique: {sorted(all_)}")
         for table, *_ in ask("SHOW COLLECTIONS"):
@@ -471,7 +475,9 @@ def main():
             if problems:
                 print(f"\n{level}, seed {seed}:\n  " + "\n  ".join(problems[:8]), flush=True)
     for level, outcomes in counts.items():
-        print(f"{level}: {outcomes[True]} transactions committed, {outcomes[False]} failed, {outcomes[None]} not answered")
+        print(
+            f"{level}: {outcomes[True]} transactions committed, {outcomes[False]} failed, {outcomes[None]} not answered"
+        )
     print(f"histories: {len(todo) - failed} passed {failed} failed")
     sys.exit(failed > 0)
 

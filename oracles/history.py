@@ -88,7 +88,10 @@ INSERT INTO rates VALUES (0, '2027-01-01', '2028-01-01', 0); INSERT INTO account
 ITEM = "items (id, body, price, code, x, y, embedding)"
 WRITES = [
     *[f"INSERT INTO {ITEM} VALUES ({{key}}, {{item}}) ON CONFLICT DO NOTHING"] * 3,
-    *[f"INSERT INTO {ITEM} VALUES ({{key}}, {{item}}) ON CONFLICT (id) DO UPDATE SET body = excluded.body, x = excluded.x"] * 2,
+    *[
+        f"INSERT INTO {ITEM} VALUES ({{key}}, {{item}}) ON CONFLICT (id) DO UPDATE SET body = excluded.body, x = excluded.x"
+    ]
+    * 2,
     f"INSERT INTO {ITEM} VALUES ({{key}}, {{item}})",
     f"COPY {ITEM} FROM STDIN",
     "UPDATE items SET body = '{body}' WHERE id = {key}",
@@ -100,8 +103,11 @@ WRITES = [
     "DELETE FROM items WHERE id = {key}",
     "MERGE INTO items USING (VALUES ({key}), ({key} + 1)) s (k) ON id = k WHEN MATCHED AND price % 3 = 0 THEN DELETE "
     "WHEN MATCHED THEN UPDATE SET body = '{body}' WHEN NOT MATCHED THEN INSERT (id, body, price) VALUES (k, '{body}', {small})",
-    *["INSERT INTO links SELECT a.id, b.id, 0 FROM items a, items b WHERE a.id = {key} AND b.id % 13 = {small} "
-      "ON CONFLICT (source, target) DO UPDATE SET weight = links.weight + 1"] * 3,
+    *[
+        "INSERT INTO links SELECT a.id, b.id, 0 FROM items a, items b WHERE a.id = {key} AND b.id % 13 = {small} "
+        "ON CONFLICT (source, target) DO UPDATE SET weight = links.weight + 1"
+    ]
+    * 3,
     "DELETE FROM links WHERE target = {key}",
     "WITH gone AS (DELETE FROM links WHERE source = {key} RETURNING *) "
     "INSERT INTO links SELECT target, source, weight + 1 FROM gone WHERE source <> target ON CONFLICT DO NOTHING",
@@ -170,15 +176,30 @@ def item(rng):
     """The values of an item after its key."""
     body = " ".join(rng.choices(WORDS, k=rng.randint(1, 6)))
     vector = str([round(rng.random(), 3) for _ in range(3)])
-    return [body, rng.randrange(12), rng.choice([None, rng.randrange(200)]), rng.randrange(10), rng.randrange(10), vector]
+    return [
+        body,
+        rng.randrange(12),
+        rng.choice([None, rng.randrange(200)]),
+        rng.randrange(10),
+        rng.randrange(10),
+        vector,
+    ]
 
 
 def blanks(rng):
     """Values for the placeholders of a write or a question."""
     values, (first, last) = item(rng), (f"'2027-01-{day:02}'" for day in sorted(rng.sample(range(1, 32), 2)))
-    return {"key": rng.randrange(KEYS), "other": rng.randrange(KEYS), "small": rng.randrange(10), "word": rng.choice(WORDS),
-            "first": first, "last": last,
-            "body": values[0], "vector": values[-1], "item": ", ".join("NULL" if v is None else repr(v) for v in values)}
+    return {
+        "key": rng.randrange(KEYS),
+        "other": rng.randrange(KEYS),
+        "small": rng.randrange(10),
+        "word": rng.choice(WORDS),
+        "first": first,
+        "last": last,
+        "body": values[0],
+        "vector": values[-1],
+        "item": ", ".join("NULL" if v is None else repr(v) for v in values),
+    }
 
 
 def select_list(table):
@@ -221,7 +242,9 @@ class Model:
         for commit, table, key, before, after, role in events:
             key = json.dumps(key, sort_keys=True)
             old = current.pop((table, key), None)
-            assert (old and old.row) == (before and row_of(table, before)), f"the stream skips a change of {table} {key}"
+            assert (old and old.row) == (before and row_of(table, before)), (
+                f"the stream skips a change of {table} {key}"
+            )
             if old:
                 old.end, old.end_role = commit, role
             if after:
@@ -244,7 +267,11 @@ class Model:
 
     def during(self, table, first, last):
         first, last = self.number(first), self.number(last)
-        return [(*version.row, version.start) for version in self.versions[table] if version.start <= last and version.end > first]
+        return [
+            (*version.row, version.start)
+            for version in self.versions[table]
+            if version.start <= last and version.end > first
+        ]
 
 
 class Run:
@@ -297,7 +324,9 @@ class Run:
     def transact(self, connection, rng, role):
         if rng.random() < 0.4:
             return self.write(connection, rng)
-        connection.execute("BEGIN ISOLATION LEVEL " + rng.choice(["READ COMMITTED"] * 3 + ["REPEATABLE READ", "SERIALIZABLE"]))
+        connection.execute(
+            "BEGIN ISOLATION LEVEL " + rng.choice(["READ COMMITTED"] * 3 + ["REPEATABLE READ", "SERIALIZABLE"])
+        )
         amount = rng.randint(1, 50)
         for change, account in zip((amount, -amount), sorted(rng.sample(range(ACCOUNTS), 2))):
             connection.execute("UPDATE accounts SET balance = balance + %s WHERE id = %s", [change, account])
@@ -331,7 +360,9 @@ class Run:
                 try:
                     step(connection, rng, role)
                 except psycopg.Error as error:
-                    if error.sqlstate not in CONFLICTS and (not stop.is_set() or (error.sqlstate or "").startswith("XX")):
+                    if error.sqlstate not in CONFLICTS and (
+                        not stop.is_set() or (error.sqlstate or "").startswith("XX")
+                    ):
                         self.fail(f"under load: {error.sqlstate} {error}")
                     try:
                         connection.rollback()
@@ -380,7 +411,11 @@ class Run:
             expected = [(*v.row, v.start, v.end, v.start_role, v.end_role) for v in versions]
             self.same(f"all versions of {table}", self.ask(f"{sql} FOR SYSTEM_TIME ALL"), expected)
             self.same(f"the current versions of {table}", self.ask(sql), [row for row in expected if row[-3] == OPEN])
-            self.same(f"the rows of {table}", self.ask(f"SELECT {select_list(table)} FROM {table}"), self.model.at(table, OPEN - 1).values())
+            self.same(
+                f"the rows of {table}",
+                self.ask(f"SELECT {select_list(table)} FROM {table}"),
+                self.model.at(table, OPEN - 1).values(),
+            )
             self.same(f"CHECK COLLECTION {table}", self.admin.execute(f"CHECK COLLECTION {table}").fetchall(), [])
 
     def check_times(self):
@@ -388,7 +423,9 @@ class Run:
         pairs = set()
         for table in TABLES:
             pairs.update(self.ask(f"SELECT row_start_commit, row_start FROM {table} FOR SYSTEM_TIME ALL"))
-            pairs.update(self.ask(f"SELECT row_end_commit, row_end FROM {table} FOR SYSTEM_TIME ALL WHERE row_end < 'infinity'"))
+            pairs.update(
+                self.ask(f"SELECT row_end_commit, row_end FROM {table} FOR SYSTEM_TIME ALL WHERE row_end < 'infinity'")
+            )
         self.same("commits with a time", [commit for commit, _ in pairs], self.model.commits)
         times = dict(pairs)
         self.model.times = [times[commit] for commit in self.model.commits]
@@ -437,14 +474,21 @@ class Run:
         if way == "parameter":
             sql = sql.replace("%", "%%").replace("{past}", "FOR SYSTEM_TIME AS OF %(moment)s")
             return way, self.reader.execute(sql, {"moment": moment}).fetchall()
-        text = literal(moment) if way == "literal" else f"(SELECT {literal(moment)}::{'bigint' if isinstance(moment, int) else 'timestamptz'})"
+        text = (
+            literal(moment)
+            if way == "literal"
+            else f"(SELECT {literal(moment)}::{'bigint' if isinstance(moment, int) else 'timestamptz'})"
+        )
         return way, self.ask(sql.replace("{past}", f"FOR SYSTEM_TIME AS OF {text}"))
 
     def check_moments(self):
         for _ in range(self.options.moments):
             moment, key = self.moment(), self.rng.randrange(KEYS)
             for table, columns in TABLES.items():
-                expected, sql = self.model.at(table, moment).values(), f"SELECT {select_list(table)} FROM {table} {{past}}"
+                expected, sql = (
+                    self.model.at(table, moment).values(),
+                    f"SELECT {select_list(table)} FROM {table} {{past}}",
+                )
                 if table == "receipts":
                     sql, expected = "SELECT count(*) FROM receipts {past}", [(len(expected),)]
                 way, rows = self.ask_past(sql, moment)
@@ -453,7 +497,11 @@ class Run:
                     self.fail(f"the transfers do not sum up at {moment}: {rows}")
                 if table != "receipts" and self.rng.random() < 0.3:
                     way, rows = self.ask_past(f"{sql} WHERE {columns[0]} = {key}", moment)
-                    self.same(f"key {key} of {table} at {moment}, as a {way}", rows, [row for row in expected if row[0] == key])
+                    self.same(
+                        f"key {key} of {table} at {moment}, as a {way}",
+                        rows,
+                        [row for row in expected if row[0] == key],
+                    )
             self.counts["moments"] += 1
 
     def check_spans(self):
@@ -461,10 +509,17 @@ class Run:
             is_number, table = self.rng.random() < 0.5, self.rng.choice(list(TABLES))
             first, last = sorted([self.moment(is_number), self.moment(is_number)])
             sql = f"SELECT {select_list(table)}, row_start_commit FROM {table} FOR SYSTEM_TIME"
-            for clause, end in [("BETWEEN {} AND {}", last), ("FROM {} TO {}", last - (1 if is_number else MICROSECOND))]:
+            for clause, end in [
+                ("BETWEEN {} AND {}", last),
+                ("FROM {} TO {}", last - (1 if is_number else MICROSECOND)),
+            ]:
                 clause = clause.format(literal(first), literal(last))
                 # As in SQL:2011, an empty span has no versions.
-                self.same(f"{table} {clause}", self.ask(f"{sql} {clause}"), self.model.during(table, first, end) if first <= end else [])
+                self.same(
+                    f"{table} {clause}",
+                    self.ask(f"{sql} {clause}"),
+                    self.model.during(table, first, end) if first <= end else [],
+                )
             self.check_diff(table, *self.rng.sample([first, last], 2))
             self.counts["spans"] += 1
 
@@ -480,7 +535,9 @@ class Run:
         sql = f"SELECT key, change, fields, old_row, new_row FROM diff({table}, {literal(first)}, {literal(last)})"
         for key, change, fields, *rows in self.ask(sql):
             fields = frozenset(fields) if change == "update" else None
-            found.append((json.dumps(key, sort_keys=True), change, fields, *(row and row_of(table, row) for row in rows)))
+            found.append(
+                (json.dumps(key, sort_keys=True), change, fields, *(row and row_of(table, row) for row in rows))
+            )
         self.same(sql, found, expected)
 
     def check_questions(self):
@@ -514,16 +571,25 @@ class Run:
         moment, key = self.moment(), self.rng.randrange(KEYS)
         for table, clause, is_erased in [
             ("items", f"WHERE id < {key} AND price % 2 = 0", lambda v: v.row[0] < key and v.row[2] % 2 == 0),
-            ("links", f"BEFORE SYSTEM_TIME {literal(self.model.commits[len(self.model.commits) // 2] + 1)}",
-             lambda v: v.end <= self.model.commits[len(self.model.commits) // 2]),
+            (
+                "links",
+                f"BEFORE SYSTEM_TIME {literal(self.model.commits[len(self.model.commits) // 2] + 1)}",
+                lambda v: v.end <= self.model.commits[len(self.model.commits) // 2],
+            ),
             ("tallies", "", lambda v: True),
         ]:
             versions = self.model.versions[table]
             self.model.versions[table] = [v for v in versions if v.end == OPEN or not is_erased(v)]
             count = self.admin.execute(f"DELETE HISTORY FROM {table} {clause}").rowcount
-            self.same(f"the count of DELETE HISTORY FROM {table} {clause}", [count], [len(versions) - len(self.model.versions[table])])
+            self.same(
+                f"the count of DELETE HISTORY FROM {table} {clause}",
+                [count],
+                [len(versions) - len(self.model.versions[table])],
+            )
             way, rows = self.ask_past(f"SELECT {select_list(table)} FROM {table} {{past}}", moment)
-            self.same(f"{table} at {moment} after DELETE HISTORY, as a {way}", rows, self.model.at(table, moment).values())
+            self.same(
+                f"{table} at {moment} after DELETE HISTORY, as a {way}", rows, self.model.at(table, moment).values()
+            )
         self.check_versions()
 
     def is_kept(self, moment):
@@ -534,7 +600,9 @@ class Run:
             if error.sqlstate != "72000":
                 raise
             return False
-        self.same(f"accounts at {moment} under a retention, as a {way}", rows, self.model.at("accounts", moment).values())
+        self.same(
+            f"accounts at {moment} under a retention, as a {way}", rows, self.model.at("accounts", moment).values()
+        )
         return True
 
     def check_retention(self):
@@ -555,9 +623,14 @@ class Run:
         limit = self.model.number(now() - retention)
         self.node.kill()
         self.restart()
-        self.same("versions within the retention",
-                  self.ask("SELECT id, balance, row_start_commit FROM accounts FOR SYSTEM_TIME ALL WHERE row_end_commit > %s", limit),
-                  self.model.during("accounts", limit, OPEN))
+        self.same(
+            "versions within the retention",
+            self.ask(
+                "SELECT id, balance, row_start_commit FROM accounts FOR SYSTEM_TIME ALL WHERE row_end_commit > %s",
+                limit,
+            ),
+            self.model.during("accounts", limit, OPEN),
+        )
         for moment in [middle - 2, *(self.moment() for _ in range(20))]:
             if not self.is_kept(moment) and self.model.number(moment) > limit:
                 self.fail(f"{moment} is refused, although its versions are kept")
@@ -565,8 +638,18 @@ class Run:
     def run(self):
         """Returns for each check whether it has passed."""
         results = []
-        for check in (self.load, self.check_versions, self.check_times, self.check_periods, self.check_observed,
-                      self.check_moments, self.check_spans, self.check_questions, self.check_erasure, self.check_retention):
+        for check in (
+            self.load,
+            self.check_versions,
+            self.check_times,
+            self.check_periods,
+            self.check_observed,
+            self.check_moments,
+            self.check_spans,
+            self.check_questions,
+            self.check_erasure,
+            self.check_retention,
+        ):
             self.problems = []
             try:
                 check()
@@ -586,12 +669,18 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--ndb", required=True, type=os.path.abspath)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 30))
-    parser.add_argument("--cores", default="1,2,4", help="one server for each; it starts with another number after a kill")
-    parser.add_argument("--cluster", action="store_true", help="three nodes for each: kill the leader, and read on a follower")
+    parser.add_argument(
+        "--cores", default="1,2,4", help="one server for each; it starts with another number after a kill"
+    )
+    parser.add_argument(
+        "--cluster", action="store_true", help="three nodes for each: kill the leader, and read on a follower"
+    )
     parser.add_argument("--kills", type=int, default=6, help="for each server, as the next three")
     parser.add_argument("--transactions", type=int, default=200, help="between two kills")
     parser.add_argument("--moments", type=int, default=350, help="at which all tables are compared")
-    parser.add_argument("--questions", type=int, default=40, help="moments at which all questions across engines are asked")
+    parser.add_argument(
+        "--questions", type=int, default=40, help="moments at which all questions across engines are asked"
+    )
     parser.add_argument("--programs", type=int, default=100, help="that MariaDB runs too; 0 needs no MariaDB")
     options = parser.parse_args()
     folder, results = tempfile.mkdtemp(prefix="history-"), []
@@ -599,12 +688,21 @@ def main():
     try:
         for cores in map(int, filter(None, options.cores.split(","))):
             started = time.monotonic()
-            with (ConnectedCluster if options.cluster else ConnectedServer)(options.ndb, f"{folder}/{cores}", cores) as node:
+            with (ConnectedCluster if options.cluster else ConnectedServer)(
+                options.ndb, f"{folder}/{cores}", cores
+            ) as node:
                 run = Run(node, options, cores)
                 results += run.run()
-            print(f"{cores} cores, {time.monotonic() - started:.0f} s: " + ", ".join(f"{n} {what}" for what, n in run.counts.items()), flush=True)
+            print(
+                f"{cores} cores, {time.monotonic() - started:.0f} s: "
+                + ", ".join(f"{n} {what}" for what, n in run.counts.items()),
+                flush=True,
+            )
         if options.programs:
-            with ConnectedServer(options.ndb, f"{folder}/portions", 2) as node, portions.MariaDb(f"{folder}/mariadb") as mariadb:
+            with (
+                ConnectedServer(options.ndb, f"{folder}/portions", 2) as node,
+                portions.MariaDb(f"{folder}/mariadb") as mariadb,
+            ):
                 results += portions.compare(node.connection, mariadb, options.seed, options.programs)
     finally:
         shutil.rmtree(folder)

@@ -95,7 +95,9 @@ def formats(start, _):
         same((table.num_rows, table.num_columns), (count, len(expected)))
         for row in table.slice(max(count - 1, 0)).to_pylist():
             same(dict(zip(expected, row.values())), expected)
-    text = ask(server, "SELECT E'a,\"é\\n' AS \"x,y\", n FROM generate_series(1, 5000) n ORDER BY n", Accept="text/csv").read()
+    text = ask(
+        server, 'SELECT E\'a,"é\\n\' AS "x,y", n FROM generate_series(1, 5000) n ORDER BY n', Accept="text/csv"
+    ).read()
     same(list(csv.reader(io.StringIO(text.decode()))), [["x,y", "n"]] + [['a,"é\n', str(n)] for n in range(1, 5001)])
     for kind in [ARROW, "text/csv"]:
         same(ask(server, "SELECT 1 / (2 - n) FROM generate_series(1, 3) n", Accept=kind).status, 400)
@@ -107,7 +109,9 @@ def formats(start, _):
 
     file = io.BytesIO()
     pyarrow.parquet.write_table(pyarrow.table({"id": [1, 2], "tags": [["a", "b,"], None]}), file)
-    upload = json.load(post(server, "/v1/uploads?name=t.parquet", file.getvalue(), {"Content-Type": "application/octet-stream"}))
+    upload = json.load(
+        post(server, "/v1/uploads?name=t.parquet", file.getvalue(), {"Content-Type": "application/octet-stream"})
+    )
     same([column["type"] for column in upload["columns"]], ["bigint", "text[]"])
     body = json.dumps({"table": "t", "create": True, "columns": [{"source": 1}, {"source": 0}]})
     same(post(server, f"/v1/uploads/{upload['id']}/import", body, {"Content-Type": "application/json"}).status, 200)
@@ -130,14 +134,22 @@ def agents(start, _):
 
     async def use(address, mode):
         async with httpx2.AsyncClient(headers={"Authorization": f"Bearer {token}"}, trust_env=False) as own:
-            async with Client(streamable_http_client(f"http://{server.http}{address}", http_client=own), mode=mode) as client:
+            async with Client(
+                streamable_http_client(f"http://{server.http}{address}", http_client=own), mode=mode
+            ) as client:
                 names = [tool.name for tool in (await client.list_tools()).tools]
-                same([table["name"] for table in (await client.call_tool("list_tables")).structured_content["tables"]], ["notes"])
+                same(
+                    [table["name"] for table in (await client.call_tool("list_tables")).structured_content["tables"]],
+                    ["notes"],
+                )
                 found = await client.call_tool("query", {"sql": "SELECT body FROM notes WHERE id < $1", "params": [9]})
                 same(found.structured_content["rows"], [["mine"]])
                 assert (await client.call_tool("query", {"sql": "DELETE FROM notes"})).is_error
                 if "execute" in names:
-                    same((await client.call_tool("execute", {"sql": "DELETE FROM notes"})).structured_content["command"], "DELETE 1")
+                    same(
+                        (await client.call_tool("execute", {"sql": "DELETE FROM notes"})).structured_content["command"],
+                        "DELETE 1",
+                    )
                 return names
 
     reading = ["list_tables", "describe_table", "query"]
@@ -154,7 +166,12 @@ class Collector(BaseHTTPRequestHandler):
         with own.changed:
             if self.path == "/v1/traces":
                 own.requests.append((self.headers["x-key"], body))
-                own.spans += [span for part in json.loads(body)["resourceSpans"] for scope in part["scopeSpans"] for span in scope["spans"]]
+                own.spans += [
+                    span
+                    for part in json.loads(body)["resourceSpans"]
+                    for scope in part["scopeSpans"]
+                    for span in scope["spans"]
+                ]
             else:
                 own.hooks.append(self.headers["traceparent"])
             own.changed.notify_all()
@@ -202,7 +219,13 @@ def traces(start, arguments):
     def paths(number):
         """Each span of a trace as the names from the client's span down to it."""
         spans = {span["spanId"]: span for span in collector.spans if int(span["traceId"], 16) == number}
-        path = lambda at: "" if at == f"{0xABC:016x}" else path(spans[at].get("parentSpanId")) + "/" + spans[at]["name"] if at in spans else "?"
+        path = lambda at: (
+            ""
+            if at == f"{0xABC:016x}"
+            else path(spans[at].get("parentSpanId")) + "/" + spans[at]["name"]
+            if at in spans
+            else "?"
+        )
         return sorted(map(path, spans))
 
     def wait_for(number, path):
@@ -227,7 +250,9 @@ def traces(start, arguments):
     server.stop()
 
     same(paths(4), [request, f"{request}/SELECT"] + [f"{request}/SELECT/core set query"] * 2)
-    of = lambda number, name: next(span for span in collector.spans if int(span["traceId"], 16) == number and span["name"] == name)
+    of = lambda number, name: next(
+        span for span in collector.spans if int(span["traceId"], 16) == number and span["name"] == name
+    )
     attributes = lambda span: {pair["key"]: next(iter(pair["value"].values())) for pair in span["attributes"]}
     same(attributes(of(4, "SELECT"))["db.query.text"], "SELECT count(*) FROM orders WHERE note <> $1")
     same((of(5, "INSERT")["status"], attributes(of(5, "INSERT"))["error.type"]), ({"code": 2}, "23505"))
@@ -242,7 +267,10 @@ def traces(start, arguments):
     server = start(*options)
     rows(server, "SELECT 1")
     server.stop()
-    same(sorted((span["name"], "parentSpanId" in span) for span in collector.spans), [("POST /v1/query", False), ("SELECT", True)])
+    same(
+        sorted((span["name"], "parentSpanId" in span) for span in collector.spans),
+        [("POST /v1/query", False), ("SELECT", True)],
+    )
     collector.shutdown()
     collector.server_close()
     server = start(*options)
@@ -255,7 +283,16 @@ def openapi(start, arguments):
     [[token]] = rows(server, "CREATE TOKEN fuzz VALID FOR '1 hour'")
     rows(server, "ALTER ROLE nodedb PASSWORD 'secret'")
     settings = os.path.join(os.path.dirname(os.path.abspath(__file__)), "schemathesis.toml")
-    command = [sys.executable, "-c", SCHEMATHESIS, "--config-file", settings, "--no-color", "run", f"http://{server.http}/openapi.json"]
+    command = [
+        sys.executable,
+        "-c",
+        SCHEMATHESIS,
+        "--config-file",
+        settings,
+        "--no-color",
+        "run",
+        f"http://{server.http}/openapi.json",
+    ]
     command += ["--header", f"Authorization: Bearer {token}", "--max-examples", str(arguments.examples)]
     done = subprocess.run(command, cwd=arguments.folder, capture_output=True, text=True)
     print(done.stdout if done.returncode else done.stdout[done.stdout.rfind("Test cases:") :], done.stderr)

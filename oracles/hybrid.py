@@ -47,19 +47,27 @@ def condition(draw, depth=0):
         if draw.random() < 0.3:
             return f"NOT ({a})", lambda row: None if f(row) is None else not f(row)
         return f"({a} OR {b})", lambda row: True if f(row) or g(row) else None if None in (f(row), g(row)) else False
-    return draw.choice([
-        (f"price < {n}", strict("price", lambda price: price < n)),
-        (f"kind <> '{kind}'", strict("kind", lambda own: own != kind)),
-        (f"kind = '{kind}'", strict("kind", lambda own: own == kind)),
-        (f"text_match(t, '{word}')", strict("body", lambda body: word in body.split())),
-        (f"id IN (SELECT generate_series(0, 2000, {n % 3 + 1}))", lambda row: row["id"] <= 2000 and row["id"] % (n % 3 + 1) == 0),
-    ])
+    return draw.choice(
+        [
+            (f"price < {n}", strict("price", lambda price: price < n)),
+            (f"kind <> '{kind}'", strict("kind", lambda own: own != kind)),
+            (f"kind = '{kind}'", strict("kind", lambda own: own == kind)),
+            (f"text_match(t, '{word}')", strict("body", lambda body: word in body.split())),
+            (
+                f"id IN (SELECT generate_series(0, 2000, {n % 3 + 1}))",
+                lambda row: row["id"] <= 2000 and row["id"] % (n % 3 + 1) == 0,
+            ),
+        ]
+    )
 
 
 def new_row(draw, key):
     values = [
-        draw.choice("abcd"), draw.randrange(100), draw.choices(WORDS[:4], k=draw.randrange(4)),
-        " ".join(draw.choices(WORDS, k=draw.randint(1, 5))), str([draw.randrange(6) for _ in range(3)]),
+        draw.choice("abcd"),
+        draw.randrange(100),
+        draw.choices(WORDS[:4], k=draw.randrange(4)),
+        " ".join(draw.choices(WORDS, k=draw.randint(1, 5))),
+        str([draw.randrange(6) for _ in range(3)]),
     ]
     return dict(zip(COLUMNS, [key, draw.randrange(3), *(None if draw.random() < 0.08 else value for value in values)]))
 
@@ -139,8 +147,13 @@ class Run:
         order, score, ordered = self.order(rows, limit + offset)
         page, tail = ordered[offset : offset + limit], f"FROM t{where} ORDER BY {order} LIMIT {limit} OFFSET {offset}"
 
-        facets = [(column, draw.choice([None, 2, 5])) for column in draw.sample(["kind", "price", "tags", "tenant"], draw.randrange(4))]
-        items = ["id", score, "count(*) OVER ()"] + [f"facet({column}, {most or 'NULL'}) OVER ()" for column, most in facets]
+        facets = [
+            (column, draw.choice([None, 2, 5]))
+            for column in draw.sample(["kind", "price", "tags", "tenant"], draw.randrange(4))
+        ]
+        items = ["id", score, "count(*) OVER ()"] + [
+            f"facet({column}, {most or 'NULL'}) OVER ()" for column, most in facets
+        ]
         beside = (len(rows), *(facet(rows, column, most) for column, most in facets))
         sql = f"SELECT {', '.join(items)} {tail}"
         self.check(self.ask(sql), [(*row, *beside) for row in page], sql)
@@ -148,13 +161,28 @@ class Run:
         sql = f"SELECT GROUPING(kind, tenant), kind, tenant, count(*), sum(price) FROM t{where} GROUP BY CUBE (kind, tenant)"
         groups = {(3, None, None): []}
         for row in rows:
-            for key in [(0, row["kind"], row["tenant"]), (1, row["kind"], None), (2, None, row["tenant"]), (3, None, None)]:
+            for key in [
+                (0, row["kind"], row["tenant"]),
+                (1, row["kind"], None),
+                (2, None, row["tenant"]),
+                (3, None, None),
+            ]:
                 groups.setdefault(key, []).append(row["price"])
         total = lambda prices: sum(filter(None, prices)) if any(price is not None for price in prices) else None
-        self.check(sorted(self.ask(sql), key=repr), sorted(((*key, len(all), total(all)) for key, all in groups.items()), key=repr), sql)
+        self.check(
+            sorted(self.ask(sql), key=repr),
+            sorted(((*key, len(all), total(all)) for key, all in groups.items()), key=repr),
+            sql,
+        )
 
-        key = draw.choice(ordered[: 2 * limit + offset])[0] if ordered and draw.random() < 0.5 else draw.randrange(self.options.rows)
-        self.why(f"EXPLAIN WHY {key} SELECT id {tail}", visible.get(key), conditions, [key for key, _ in ordered], dict(page))
+        key = (
+            draw.choice(ordered[: 2 * limit + offset])[0]
+            if ordered and draw.random() < 0.5
+            else draw.randrange(self.options.rows)
+        )
+        self.why(
+            f"EXPLAIN WHY {key} SELECT id {tail}", visible.get(key), conditions, [key for key, _ in ordered], dict(page)
+        )
 
     def why(self, sql, row, conditions, ordered, page):
         steps = self.ask(sql)
@@ -165,8 +193,16 @@ class Run:
         if not all(truths):
             reason = f"excluded by condition {[bool(truth) for truth in truths].index(False) + 1}"
         else:
-            reason = "returned" if key in page else "outside of LIMIT and OFFSET" if key in ordered else "in none of the rankings"
-        self.check(steps[-1], ("result", None, reason, key in page, ordered.index(key) + 1 if key in ordered else None), sql)
+            reason = (
+                "returned"
+                if key in page
+                else "outside of LIMIT and OFFSET"
+                if key in ordered
+                else "in none of the rankings"
+            )
+        self.check(
+            steps[-1], ("result", None, reason, key in page, ordered.index(key) + 1 if key in ordered else None), sql
+        )
 
     def questions(self, rows):
         for _ in range(self.options.queries):
@@ -197,10 +233,14 @@ class Run:
         rows = "FROM t WHERE price < 90"
         cases = {
             "top 10 by distance": [f"SELECT id {rows} ORDER BY {near} LIMIT 10"],
-            "two rankings of 100": [f"SELECT id {rows} ORDER BY {order} LIMIT 100" for order in [near, f"{words} DESC"]],
+            "two rankings of 100": [
+                f"SELECT id {rows} ORDER BY {order} LIMIT 100" for order in [near, f"{words} DESC"]
+            ],
             "rrf": [f"SELECT id {rows} ORDER BY rrf({near}, {words}) DESC LIMIT 10"],
             "20 GROUP BY": [f"SELECT {key}, count(*) {rows} GROUP BY 1" for key in keys],
-            "top 10 and 20 facets": [f"SELECT id, {', '.join(f'facet({key}, 10) OVER ()' for key in keys)} {rows} ORDER BY {near} LIMIT 10"],
+            "top 10 and 20 facets": [
+                f"SELECT id, {', '.join(f'facet({key}, 10) OVER ()' for key in keys)} {rows} ORDER BY {near} LIMIT 10"
+            ],
             "EXPLAIN WHY": [f"EXPLAIN WHY 5 SELECT id {rows} ORDER BY {near} LIMIT 10"],
         }
         for name, statements in cases.items():
@@ -217,7 +257,9 @@ def main():
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--rows", type=int, default=400)
     parser.add_argument("--queries", type=int, default=100, help="for each server, outside and inside of a transaction")
-    parser.add_argument("--servers", default="1:document_strict,2:columnar,4:document_strict", help="cores and engine of each")
+    parser.add_argument(
+        "--servers", default="1:document_strict,2:columnar,4:document_strict", help="cores and engine of each"
+    )
     parser.add_argument("--cost", action="store_true")
     run = Run(parser.parse_args())
     for cores, engine in (server.split(":") for server in run.options.servers.split(",")):

@@ -38,13 +38,25 @@ TYPES = {
     "float": ("float8", "float8", lambda n: {0: "-0", 1: "NaN", 2: "Infinity"}.get(n, str(n / 8)), ["0", "-0", "NaN"]),
     "real": ("real", "float8", lambda n: str(n / 10), ["0.5", "0.1"]),
     "uuid": ("uuid", "uuid", lambda n: str(uuid.UUID(int=n * 0x9E3779B97F4A7C15F39CC0605CEDC835 % 2**128)), []),
-    "date": ("date", "timestamp", lambda n: f"{1960 + n // 28}-02-{1 + n % 28:02}", ["1960-02-02 00:00:01", "infinity"]),
-    "timestamp": ("timestamp(3)", "timestamp", lambda n: f"{1960 + n // 60}-01-01 10:00:{n % 60:02}.5" if n else "infinity", ["-infinity"]),
+    "date": (
+        "date",
+        "timestamp",
+        lambda n: f"{1960 + n // 28}-02-{1 + n % 28:02}",
+        ["1960-02-02 00:00:01", "infinity"],
+    ),
+    "timestamp": (
+        "timestamp(3)",
+        "timestamp",
+        lambda n: f"{1960 + n // 60}-01-01 10:00:{n % 60:02}.5" if n else "infinity",
+        ["-infinity"],
+    ),
     "bytea": ("bytea", "bytea", lambda n: "\\x" + "00" * (n % 3) + f"{n // 3:04x}", ["\\x"]),
     "interval": ("interval", "interval", lambda n: f"{n} days", ["1 mon", "24 hours"]),
 }
 
-CHILDREN = "(SELECT json_agg(x ORDER BY x.id) FROM (SELECT e.id, (SELECT w.n FROM v w WHERE w.k = e.dst) AS n {}) x)::jsonb"
+CHILDREN = (
+    "(SELECT json_agg(x ORDER BY x.id) FROM (SELECT e.id, (SELECT w.n FROM v w WHERE w.k = e.dst) AS n {}) x)::jsonb"
+)
 QUERIES = [
     "SELECT p.id, v.n FROM p JOIN v ON v.k = p.k WHERE p.id % 3 = 0",
     "SELECT e.src, e.dst FROM p JOIN e ON e.src = p.k",
@@ -74,7 +86,9 @@ class Pair:
     """A session on each server."""
 
     def __init__(self, options):
-        self.sessions = [psycopg.connect(c, autocommit=True, prepare_threshold=None) for c in (options.ref, options.dut)]
+        self.sessions = [
+            psycopg.connect(c, autocommit=True, prepare_threshold=None) for c in (options.ref, options.dut)
+        ]
         self.run(f"SET search_path = {SCHEMA}")
 
     def run(self, *statements):
@@ -89,7 +103,10 @@ class Pair:
             return rows if " OFFSET " in query else sorted(rows)
 
         wanted, got = map(rows, self.sessions)
-        return wanted != got and f"{len(wanted)} rows, got {len(got)}: {next((p for p in zip(wanted, got) if p[0] != p[1]), '')}"
+        return (
+            wanted != got
+            and f"{len(wanted)} rows, got {len(got)}: {next((p for p in zip(wanted, got) if p[0] != p[1]), '')}"
+        )
 
 
 def load(pair, options, rng, name):
@@ -101,8 +118,14 @@ def load(pair, options, rng, name):
     tables = {
         "v": (f"k {key_type} PRIMARY KEY, n int", [(text(n), n) for n in range(count)]),
         "e": (f"id int PRIMARY KEY, src {key_type}, dst {key_type}", [(n, key(), key()) for n in range(3 * count)]),
-        "p": (f"id int PRIMARY KEY, k {probe_type}", list(enumerate(filter(is_whole, odd + [None] + [key() for _ in range(count // 5)])))),
-        "c": (f"a {key_type}, b {key_type}, n int, PRIMARY KEY (a, b)", [(text(n // 9), text(n % 9), n) for n in range(count)]),
+        "p": (
+            f"id int PRIMARY KEY, k {probe_type}",
+            list(enumerate(filter(is_whole, odd + [None] + [key() for _ in range(count // 5)]))),
+        ),
+        "c": (
+            f"a {key_type}, b {key_type}, n int, PRIMARY KEY (a, b)",
+            [(text(n // 9), text(n % 9), n) for n in range(count)],
+        ),
     }
     pair.run("DROP TABLE IF EXISTS v, e, p, c")
     for table, (columns, rows) in tables.items():
@@ -125,7 +148,10 @@ def changes(step):
 
 def race(options):
     """Whether each index-only read has every edge once while edges move within the keys that it looks up."""
-    with psycopg.connect(options.dut, autocommit=True) as reader, psycopg.connect(options.dut, autocommit=True) as writer:
+    with (
+        psycopg.connect(options.dut, autocommit=True) as reader,
+        psycopg.connect(options.dut, autocommit=True) as writer,
+    ):
         edges, keys = 20_000, 200
         reader.execute(f"CREATE TABLE {SCHEMA}.r (id int PRIMARY KEY, src int, dst int)")
         reader.execute(f"INSERT INTO {SCHEMA}.r SELECT n, n % {keys}, n FROM generate_series(1, {edges}) n")

@@ -36,9 +36,28 @@ ROLES = ["nodedb", "ann", "bob"]
 SECRET = "classified"
 ITEMS, ACCOUNTS, GROUPS = 120, 8, 6
 PATIENCE_S = 30
-WORDS = ["memory", "memories", "kernel", "debug", "debugging", "tea", "teapot", "leak", "fast", "東京都", "Größe", "Äpfel", "apfel", "the"]
-TEXT_OPTIONS = ["analyzer = 'english'", "analyzer = 'german', stopwords = 'a, the', synonyms = 'tea, leak, fast kernel'",
-                "analyzer = 'english', fold_accents = true, stopwords = true", "analyzer = 'keyword'"]
+WORDS = [
+    "memory",
+    "memories",
+    "kernel",
+    "debug",
+    "debugging",
+    "tea",
+    "teapot",
+    "leak",
+    "fast",
+    "東京都",
+    "Größe",
+    "Äpfel",
+    "apfel",
+    "the",
+]
+TEXT_OPTIONS = [
+    "analyzer = 'english'",
+    "analyzer = 'german', stopwords = 'a, the', synonyms = 'tea, leak, fast kernel'",
+    "analyzer = 'english', fold_accents = true, stopwords = true",
+    "analyzer = 'keyword'",
+]
 
 CHEAP = "SELECT id, grp, price, score, title, body, code, note FROM items WHERE price"
 SCHEMA = f"""
@@ -102,50 +121,86 @@ class Draw(random.Random):
 
     def text_query(self):
         a, b, c = self.choices(WORDS, k=3)
-        return self.choice([a, f"{a} {b}", f"{a} OR {b}", f"{a[:3]}*", f'"{a} {b}"', f"title:{a}", f"{a} AND NOT {b}",
-                            f"NOT {a}", f"({a} OR {b[:2]}*) {c}", "京", "...", f"{a[1:]}~1", f"{a[1:]}~2 {b}", f'"{a} {b}"~2'])
+        return self.choice(
+            [
+                a,
+                f"{a} {b}",
+                f"{a} OR {b}",
+                f"{a[:3]}*",
+                f'"{a} {b}"',
+                f"title:{a}",
+                f"{a} AND NOT {b}",
+                f"NOT {a}",
+                f"({a} OR {b[:2]}*) {c}",
+                "京",
+                "...",
+                f"{a[1:]}~1",
+                f"{a[1:]}~2 {b}",
+                f'"{a} {b}"~2',
+            ]
+        )
 
     def condition(self, depth=2):
         if depth and self.random() < 0.45:
             left, right = self.condition(depth - 1), self.condition(depth - 1)
-            return self.choice([f"({left} AND {right})", f"({left} AND {right})", f"({left} OR {right})", f"NOT ({left})"])
+            return self.choice(
+                [f"({left} AND {right})", f"({left} AND {right})", f"({left} OR {right})", f"NOT ({left})"]
+            )
         column = self.choice(["id", "grp", "price", "score", "title", "day", "code"])
         a, b = self.value(column), self.value(column)
-        return self.choice([
-            f"{column} = {a}",
-            f"{column} IN ({a}, {b})",
-            f"{column} {self.choice(['<', '<=', '>', '>=', '<>'])} {a}",
-            f"{column} BETWEEN {a} AND {b}",
-            f"{column} IS NULL",
-            f"text_match(items, '{self.text_query()}')",
-            f"text_search(items, '{self.choice(WORDS)} -{self.choice(WORDS)}')",
-            f"ST_DWithin(place, {self.point()}, {self.choice([5e4, 1e5, 3e5])})",
-            self.choice([f"ST_Distance(place, {self.point()}) < 1e5", f"ST_Intersects(shape, {self.shape()})",
-                         f"ST_DWithin({self.shape()}, shape, {self.randint(0, 3)})"]),
-            f"v <-> {self.value('v')} < 2.1",
-            self.choice(["id % 3 = 1", "body LIKE '%e%'", "price * 2 > id", "grp < 2.5", "id > 1e10"]),
-        ])
+        return self.choice(
+            [
+                f"{column} = {a}",
+                f"{column} IN ({a}, {b})",
+                f"{column} {self.choice(['<', '<=', '>', '>=', '<>'])} {a}",
+                f"{column} BETWEEN {a} AND {b}",
+                f"{column} IS NULL",
+                f"text_match(items, '{self.text_query()}')",
+                f"text_search(items, '{self.choice(WORDS)} -{self.choice(WORDS)}')",
+                f"ST_DWithin(place, {self.point()}, {self.choice([5e4, 1e5, 3e5])})",
+                self.choice(
+                    [
+                        f"ST_Distance(place, {self.point()}) < 1e5",
+                        f"ST_Intersects(shape, {self.shape()})",
+                        f"ST_DWithin({self.shape()}, shape, {self.randint(0, 3)})",
+                    ]
+                ),
+                f"v <-> {self.value('v')} < 2.1",
+                self.choice(["id % 3 = 1", "body LIKE '%e%'", "price * 2 > id", "grp < 2.5", "id > 1e10"]),
+            ]
+        )
 
     def query(self):
         where, n = self.condition(), self.randrange(8)
         shown = self.choice(["id, note", "id, title, price, code", "grp", "id, price + grp, upper(body), score, note"])
         other = self.choice(["log", "series", "pairs", "docs"])
-        return self.choice([
-            *[f"SELECT {shown} FROM items WHERE {where}"] * 9,
-            f"SELECT id, text_match(items, '{self.text_query()}') FROM items WHERE {where}",
-            f"SELECT {shown} FROM cheap WHERE grp = {n % GROUPS}",
-            f"SELECT n, line FROM {other} WHERE n {self.choice(['=', '<', '>='])} {n}",
-            f"SELECT line FROM {other} WHERE n {self.choice(['=', '<'])} {n}",
-            f"SELECT {shown} FROM items WHERE {where} ORDER BY price DESC, id" + self.choice(["", " LIMIT 5", " OFFSET 3"]),
-            f"SELECT id FROM items WHERE text_match(items, '{self.choice(WORDS)}') AND v IS NOT NULL"
-            f" ORDER BY v <-> {self.value('v')}, id LIMIT 3",
-            self.choice([f"SELECT grp, count(*), sum(price) FROM items WHERE {where} GROUP BY grp",
-                         f"SELECT count(*), max(note) FROM items WHERE {where}",
-                         f"SELECT DISTINCT code FROM items WHERE {where}"]),
-            self.choice([f"SELECT name, id, note FROM groups LEFT JOIN items USING (grp) WHERE {where}",
-                         f"SELECT name FROM groups g WHERE EXISTS (SELECT FROM items WHERE grp = g.grp AND {where})",
-                         f"SELECT grp FROM items WHERE {where} EXCEPT SELECT n FROM log"]),
-        ])
+        return self.choice(
+            [
+                *[f"SELECT {shown} FROM items WHERE {where}"] * 9,
+                f"SELECT id, text_match(items, '{self.text_query()}') FROM items WHERE {where}",
+                f"SELECT {shown} FROM cheap WHERE grp = {n % GROUPS}",
+                f"SELECT n, line FROM {other} WHERE n {self.choice(['=', '<', '>='])} {n}",
+                f"SELECT line FROM {other} WHERE n {self.choice(['=', '<'])} {n}",
+                f"SELECT {shown} FROM items WHERE {where} ORDER BY price DESC, id"
+                + self.choice(["", " LIMIT 5", " OFFSET 3"]),
+                f"SELECT id FROM items WHERE text_match(items, '{self.choice(WORDS)}') AND v IS NOT NULL"
+                f" ORDER BY v <-> {self.value('v')}, id LIMIT 3",
+                self.choice(
+                    [
+                        f"SELECT grp, count(*), sum(price) FROM items WHERE {where} GROUP BY grp",
+                        f"SELECT count(*), max(note) FROM items WHERE {where}",
+                        f"SELECT DISTINCT code FROM items WHERE {where}",
+                    ]
+                ),
+                self.choice(
+                    [
+                        f"SELECT name, id, note FROM groups LEFT JOIN items USING (grp) WHERE {where}",
+                        f"SELECT name FROM groups g WHERE EXISTS (SELECT FROM items WHERE grp = g.grp AND {where})",
+                        f"SELECT grp FROM items WHERE {where} EXCEPT SELECT n FROM log",
+                    ]
+                ),
+            ]
+        )
 
     def item(self):
         """The values of a new row, by column."""
@@ -164,32 +219,38 @@ class Draw(random.Random):
         other, line = self.choice(["log", "series", "pairs", "docs"]), f"'line {self.randrange(20)}'"
         time_column, time_value = ("at, ", "now(), ") if other == "series" else ("", "")
         source, target = self.sample(range(1, ACCOUNTS + 1), 2)
-        return self.choice([
-            *[f"{insert} ON CONFLICT (id) DO UPDATE SET {changes}"] * 5,
-            f"UPDATE items SET {changes} WHERE id = {key}",
-            f"UPDATE items SET {changes} WHERE id % 10 = {n}",
-            f"UPDATE items SET id = {self.value('id')} WHERE id = {key}",
-            f"DELETE FROM items WHERE id = {key}",
-            f"BEGIN; DELETE FROM items WHERE id = {key}; {insert}; SAVEPOINT s; DELETE FROM items WHERE grp = 1;"
-            f" ROLLBACK TO s; {self.choice(['COMMIT', 'ROLLBACK'])}",
-            f"UPDATE groups SET is_open = NOT is_open WHERE grp = {n}",
-            *[f"INSERT INTO {other} ({time_column}n, line) VALUES ({time_value}{n}, {line})"] * 2,
-            self.choice([f"UPDATE {other} SET n = {self.randrange(8)} WHERE n = {n}", f"DELETE FROM {other} WHERE n = {n}"]),
-            f"UPDATE accounts SET balance = balance + CASE id WHEN {source} THEN -7 ELSE 7 END WHERE id IN ({source}, {target})",
-        ])
+        return self.choice(
+            [
+                *[f"{insert} ON CONFLICT (id) DO UPDATE SET {changes}"] * 5,
+                f"UPDATE items SET {changes} WHERE id = {key}",
+                f"UPDATE items SET {changes} WHERE id % 10 = {n}",
+                f"UPDATE items SET id = {self.value('id')} WHERE id = {key}",
+                f"DELETE FROM items WHERE id = {key}",
+                f"BEGIN; DELETE FROM items WHERE id = {key}; {insert}; SAVEPOINT s; DELETE FROM items WHERE grp = 1;"
+                f" ROLLBACK TO s; {self.choice(['COMMIT', 'ROLLBACK'])}",
+                f"UPDATE groups SET is_open = NOT is_open WHERE grp = {n}",
+                *[f"INSERT INTO {other} ({time_column}n, line) VALUES ({time_value}{n}, {line})"] * 2,
+                self.choice(
+                    [f"UPDATE {other} SET n = {self.randrange(8)} WHERE n = {n}", f"DELETE FROM {other} WHERE n = {n}"]
+                ),
+                f"UPDATE accounts SET balance = balance + CASE id WHEN {source} THEN -7 ELSE 7 END WHERE id IN ({source}, {target})",
+            ]
+        )
 
     def schema_change(self):
         column = f"c{self.randrange(10**6)}"
-        return self.choice([
-            "TRUNCATE log",
-            f"ALTER TABLE items ADD {column} INT DEFAULT 1",
-            f"CREATE INDEX ON items ({self.choice(['grp', 'price', 'day'])})",
-            f"CREATE TABLE {column} (n INT)",
-            f"ALTER POLICY own ON items USING (owner = current_user OR owner = 'bob' AND grp = {self.randrange(GROUPS)})",
-            f"CREATE OR REPLACE VIEW cheap WITH (security_invoker) AS {CHEAP} < {self.randrange(99)}",
-            "BEGIN; TRUNCATE series; INSERT INTO series VALUES (now(), 1, 'first'); COMMIT",
-            "CHECKPOINT",
-        ])
+        return self.choice(
+            [
+                "TRUNCATE log",
+                f"ALTER TABLE items ADD {column} INT DEFAULT 1",
+                f"CREATE INDEX ON items ({self.choice(['grp', 'price', 'day'])})",
+                f"CREATE TABLE {column} (n INT)",
+                f"ALTER POLICY own ON items USING (owner = current_user OR owner = 'bob' AND grp = {self.randrange(GROUPS)})",
+                f"CREATE OR REPLACE VIEW cheap WITH (security_invoker) AS {CHEAP} < {self.randrange(99)}",
+                "BEGIN; TRUNCATE series; INSERT INTO series VALUES (now(), 1, 'first'); COMMIT",
+                "CHECKPOINT",
+            ]
+        )
 
 
 class Copy:
@@ -221,8 +282,13 @@ class Copy:
             self.rows = {row["id"]: row["row"] for row in message["rows"]}
             self.order = list(self.rows)
         elif event != "ready":
-            if (key in self.rows) == (event == "enter") or event == "change" and "after" not in message \
-                    and repr(self.rows[key]) == repr(message["row"]) and "score" not in self.sql:
+            if (
+                (key in self.rows) == (event == "enter")
+                or event == "change"
+                and "after" not in message
+                and repr(self.rows[key]) == repr(message["row"])
+                and "score" not in self.sql
+            ):
                 raise Difference("the event does not fit the copy")
             if event != "enter":
                 self.order.remove(key)
@@ -342,7 +408,11 @@ class Run:
             try:
                 connection.execute(sql)
                 self.writes += 1
-            except (psycopg.errors.UniqueViolation, psycopg.errors.DeadlockDetected, psycopg.errors.SerializationFailure):
+            except (
+                psycopg.errors.UniqueViolation,
+                psycopg.errors.DeadlockDetected,
+                psycopg.errors.SerializationFailure,
+            ):
                 connection.execute("ROLLBACK")
 
     def request(self, method, path, body=None, role="nodedb"):
@@ -394,7 +464,13 @@ class Run:
         copies = [ann.subscribe("SELECT line FROM log"), server_sent(self.server, "SELECT max(line) FROM log", "ann")]
         for copy in copies + [bob.subscribe("SELECT line FROM log")]:
             self.compare(copy)
-        for sql in ["ALTER ROLE bob NOLOGIN", "BEGIN", "REVOKE SELECT ON log FROM ann", f"INSERT INTO log VALUES (1, '{SECRET}')", "COMMIT"]:
+        for sql in [
+            "ALTER ROLE bob NOLOGIN",
+            "BEGIN",
+            "REVOKE SELECT ON log FROM ann",
+            f"INSERT INTO log VALUES (1, '{SECRET}')",
+            "COMMIT",
+        ]:
             self.must(sql)
         for ended, codes in [(copies[0], ["42501"]), (copies[1], ["42501"]), (bob, ["28000", "57P01"])]:
             wait_until(lambda: ended.error)

@@ -13,14 +13,20 @@ ENDPOINT = f"URL {URL} SECRET 'whsec_{'QUFB' * 8}'"
 
 # Name: (what it needs, its statements). Every pair has the first one. An object stands after those that it needs.
 OBJECTS = {
-    "t": ("", """CREATE TYPE mood AS ENUM ('sad', 'glad');
+    "t": (
+        "",
+        """CREATE TYPE mood AS ENUM ('sad', 'glad');
         CREATE TABLE t (id int PRIMARY KEY, a int, v text, m mood);
-        INSERT INTO t VALUES (1, 1, 'one', 'sad'), (2, 2, 'two', 'glad')"""),
+        INSERT INTO t VALUES (1, 1, 'one', 'sad'), (2, 2, 'two', 'glad')""",
+    ),
     "index": ("", "CREATE INDEX i ON t (a)"),
     "unique": ("", "ALTER TABLE t ADD CONSTRAINT u UNIQUE (a)"),
     "check": ("", "ALTER TABLE t ADD CONSTRAINT k CHECK (a < 50) NOT VALID"),
     "parent": ("", "CREATE TABLE p (id int PRIMARY KEY); INSERT INTO p VALUES (1), (2)"),
-    "child": ("", "CREATE TABLE c (id int PRIMARY KEY, t int CONSTRAINT fk REFERENCES t ON DELETE CASCADE); INSERT INTO c VALUES (1, 2)"),
+    "child": (
+        "",
+        "CREATE TABLE c (id int PRIMARY KEY, t int CONSTRAINT fk REFERENCES t ON DELETE CASCADE); INSERT INTO c VALUES (1, 2)",
+    ),
     "view": ("", "CREATE VIEW w AS SELECT id, a FROM t"),
     "materialized": ("", "CREATE MATERIALIZED VIEW mv AS SELECT id, a FROM t"),
     "incremental": ("", "CREATE MATERIALIZED VIEW iv WITH (incremental) AS SELECT a, count(*) FROM t GROUP BY a"),
@@ -39,7 +45,10 @@ OBJECTS = {
     "partitioned": ("", "CREATE TABLE whole (LIKE t) PARTITION BY RANGE (id)"),
     "partition": ("partitioned", "CREATE TABLE part PARTITION OF whole FOR VALUES FROM (100000) TO (200000)"),
     "schema": ("", "CREATE SCHEMA @_other"),
-    "webhook": ("topic", f"GRANT USAGE ON SCHEMA @ TO PUBLIC; GRANT SELECT ON tp TO PUBLIC; CREATE WEBHOOK @_h ON TOPIC tp {ENDPOINT}"),
+    "webhook": (
+        "topic",
+        f"GRANT USAGE ON SCHEMA @ TO PUBLIC; GRANT SELECT ON tp TO PUBLIC; CREATE WEBHOOK @_h ON TOPIC tp {ENDPOINT}",
+    ),
     "model": ("", f"CREATE MODEL @_m WITH (url = {URL}, dimensions = 2)"),
     "extension": ("", "CREATE EXTENSION fuzzystrmatch SCHEMA @"),
     "database": ("", "CREATE DATABASE @_db"),
@@ -73,7 +82,11 @@ def rows(count, width):
 
 READ = "SELECT count(*) FROM t"
 KINDS = [
-    Kind("insert", "INSERT INTO t (id, a, v, m) VALUES (3, 2, 'three', 'sad'), (4, NULL, repeat('x', 3000), NULL)", last=READ),
+    Kind(
+        "insert",
+        "INSERT INTO t (id, a, v, m) VALUES (3, 2, 'three', 'sad'), (4, NULL, repeat('x', 3000), NULL)",
+        last=READ,
+    ),
     Kind("update", "UPDATE t SET a = a + 60"),
     Kind("delete", "DELETE FROM t WHERE id = 2"),
     Kind("insert child", "INSERT INTO c VALUES (2, 1)", "child"),
@@ -136,12 +149,27 @@ KINDS = [
     Kind("refresh", "REFRESH MATERIALIZED VIEW mv", "materialized"),
     Kind("create incremental", "CREATE MATERIALIZED VIEW iv2 WITH (incremental) AS SELECT id, a FROM t"),
     Kind("drop incremental", "DROP MATERIALIZED VIEW iv", "incremental"),
-    Kind("replace function", "CREATE OR REPLACE FUNCTION f(x int) RETURNS int IMMUTABLE LANGUAGE sql RETURN 1 + x", "function"),
+    Kind(
+        "replace function",
+        "CREATE OR REPLACE FUNCTION f(x int) RETURNS int IMMUTABLE LANGUAGE sql RETURN 1 + x",
+        "function",
+    ),
     Kind("rename function", "ALTER FUNCTION f RENAME TO f2", "function"),
     Kind("drop function", "DROP FUNCTION f CASCADE", "function"),
-    Kind("create function", "CREATE FUNCTION f3(x mood) RETURNS int LANGUAGE sql RETURN (SELECT max(a) FROM t WHERE m = x)"),
-    Kind("create trigger", "CREATE TRIGGER g2 BEFORE UPDATE OF a ON t FOR EACH ROW WHEN (NEW.m = 'sad') EXECUTE FUNCTION touch()", "touch"),
-    Kind("create async trigger", "CREATE TRIGGER g2 AFTER INSERT ON t FOR EACH ROW ASYNC EXECUTE FUNCTION touch()", "touch"),
+    Kind(
+        "create function",
+        "CREATE FUNCTION f3(x mood) RETURNS int LANGUAGE sql RETURN (SELECT max(a) FROM t WHERE m = x)",
+    ),
+    Kind(
+        "create trigger",
+        "CREATE TRIGGER g2 BEFORE UPDATE OF a ON t FOR EACH ROW WHEN (NEW.m = 'sad') EXECUTE FUNCTION touch()",
+        "touch",
+    ),
+    Kind(
+        "create async trigger",
+        "CREATE TRIGGER g2 AFTER INSERT ON t FOR EACH ROW ASYNC EXECUTE FUNCTION touch()",
+        "touch",
+    ),
     Kind("rename trigger", "ALTER TRIGGER g ON t RENAME TO g2", "trigger"),
     Kind("disable trigger", "ALTER TABLE t DISABLE TRIGGER g", "trigger"),
     Kind("drop trigger function", "DROP FUNCTION touch CASCADE", "trigger"),

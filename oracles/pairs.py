@@ -92,7 +92,10 @@ class Job(Change):
 
     def _waits(self, watcher, condition, seconds):
         end = time.monotonic() + seconds
-        while not (locks := must(watcher, f"SELECT locktype FROM pg_locks WHERE NOT granted AND {condition}")) and time.monotonic() < end:
+        while (
+            not (locks := must(watcher, f"SELECT locktype FROM pg_locks WHERE NOT granted AND {condition}"))
+            and time.monotonic() < end
+        ):
             time.sleep(0.02)
         return locks
 
@@ -122,7 +125,10 @@ class Database:
     def prepare(self, pair):
         for sql in ["CREATE SCHEMA @; SET search_path = @", *objects_for(pair.kinds), "RESET search_path"]:
             must(self.watcher, sql.replace("@", pair.schema))
-        return [(Job if kind.is_job else Change)(client, kind, pair.schema) for client, kind in zip(self.clients, pair.kinds)]
+        return [
+            (Job if kind.is_job else Change)(client, kind, pair.schema)
+            for client, kind in zip(self.clients, pair.kinds)
+        ]
 
     def finish(self, pair):
         """A database has each extension only once, so a pair drops its extension for the next pair."""
@@ -202,12 +208,16 @@ def state_of(node, database="nodedb"):
         answer = attempt(connection, f"TABLE {name}")
         rows = answer.code or sorted(str(row)[:80] for row in answer.rows)
         lines = state[SCHEMA.match(schema)[0]]
-        lines.append(f"{'stored ' if kind == 'm' and not answer.code else ''}rows of {name}: {VARYING.sub('TIME', str(rows))}")
+        lines.append(
+            f"{'stored ' if kind == 'm' and not answer.code else ''}rows of {name}: {VARYING.sub('TIME', str(rows))}"
+        )
         if kind == "r" and ((checked := attempt(connection, f"CHECK COLLECTION {name}")).code or checked.rows):
             lines.append(f"BROKEN {name}: {checked.rows or checked}")
         if answer.code:
             lines.append(f"BROKEN {name}: {answer}")
-    for name, owner in must(connection, "SELECT datname, pg_get_userbyid(datdba) FROM pg_database WHERE datname LIKE 'pair%'"):
+    for name, owner in must(
+        connection, "SELECT datname, pg_get_userbyid(datdba) FROM pg_database WHERE datname LIKE 'pair%'"
+    ):
         state[SCHEMA.match(name)[0]].append(f"database {name} of {owner}")
     connection.close()
     return {schema: sorted(lines) for schema, lines in state.items()}
@@ -256,13 +266,20 @@ def check_batch(ndb, pairs):
             found.append((pair, f"after kill -9: {lines}"))
     if open_pairs := unexplained(ndb, orders, state):
         for pair, lines in unexplained(ndb, {pair: orders[pair][::-1] for pair in open_pairs}, state).items():
-            found.append((pair, f"no serial order explains it (-serial, +race): {open_pairs[pair]}; in the other order: {lines}"))
+            found.append(
+                (pair, f"no serial order explains it (-serial, +race): {open_pairs[pair]}; in the other order: {lines}")
+            )
     return [(pair, f"({pair.outcomes[0]}; {pair.outcomes[1]}) {what}") for pair, what in found]
 
 
 def main():
     options = batch_options(__doc__, "first kind,second kind")
-    kinds = [(first, second) for first in KINDS for second in KINDS if not first.is_alone and not (first.is_job and second.is_job)]
+    kinds = [
+        (first, second)
+        for first in KINDS
+        for second in KINDS
+        if not first.is_alone and not (first.is_job and second.is_job)
+    ]
     pairs = [Pair(number, *two, options.seed) for number, two in enumerate(kinds)]
     return run_batches("pairs", pairs, check_batch, options)
 

@@ -119,12 +119,20 @@ def rows_of(columns, case, sizes, r, gen):
         rows = []
         for _ in range(size):
             o, w = r.choice(owners)
-            row = {"id": str(ids.pop(0)), "o": literal(o), "w": literal(w), "body": f"'{' '.join(r.choices(WORDS, k=4))}'"}
+            row = {
+                "id": str(ids.pop(0)),
+                "o": literal(o),
+                "w": literal(w),
+                "body": f"'{' '.join(r.choices(WORDS, k=4))}'",
+            }
             for name, type_ in columns:
                 row.setdefault(name, r.choice(values.get(type_) or gen.VALUES[type_]))
             row = [row[name] for name, _ in columns]
             if columns is DOCUMENTS:
-                row += [f"'[{r.randint(-3, 3)}, {r.randint(-3, 3)}, {r.randint(1, 3)}]'", f"'POINT({r.randint(0, 9)} {r.randint(0, 9)})'"]
+                row += [
+                    f"'[{r.randint(-3, 3)}, {r.randint(-3, 3)}, {r.randint(1, 3)}]'",
+                    f"'POINT({r.randint(0, 9)} {r.randint(0, 9)})'",
+                ]
             rows.append(f"({', '.join(row)})")
         kinds.append(rows)
     return kinds
@@ -147,16 +155,29 @@ def create(table, columns, is_partitioned=False):
     partitioning = ""
     if is_partitioned:
         partitioning = " PARTITION BY HASH (id)"
-        more = [f"CREATE TABLE {table}_{n} PARTITION OF {table} FOR VALUES WITH (MODULUS 2, REMAINDER {n})" for n in range(2)]
+        more = [
+            f"CREATE TABLE {table}_{n} PARTITION OF {table} FOR VALUES WITH (MODULUS 2, REMAINDER {n})"
+            for n in range(2)
+        ]
         more += [f"CREATE INDEX ON {table} ({name})" for name, _ in columns[1:3]]
-    return [f"DROP TABLE IF EXISTS {table}", f"CREATE TABLE {table} ({', '.join(parts)}){partitioning}", *more, f"GRANT ALL ON {table} TO ada"]
+    return [
+        f"DROP TABLE IF EXISTS {table}",
+        f"CREATE TABLE {table} ({', '.join(parts)}){partitioning}",
+        *more,
+        f"GRANT ALL ON {table} TO ada",
+    ]
 
 
 def setup(case, seed, gen):
     """The statements for `guarded`, `alone` and `bare`."""
     r = random.Random(f"{seed} {case.name}")
     sites = {"guarded": [], "alone": [], "bare": []}
-    start = ["DROP CHANGE STREAM IF EXISTS changes", "DROP TABLE IF EXISTS members CASCADE", *MEMBERS, *(s for s in case.before if "{t}" not in s)]
+    start = [
+        "DROP CHANGE STREAM IF EXISTS changes",
+        "DROP TABLE IF EXISTS members CASCADE",
+        *MEMBERS,
+        *(s for s in case.before if "{t}" not in s),
+    ]
     for table, columns in tables_of(gen).items():
         # Change streams and text indexes need plain tables.
         start += create(table, columns, table not in "rd" and r.random() < 0.5)
@@ -208,7 +229,9 @@ def statements(gen):
             alias = scope[-1][0][0]
             column = self.pick("id", "o", "n" if scope[-1][0][1] is DOCUMENTS else "i")
             indexed = f"{alias}.{column} {self.pick('= 1', 'IS NULL', '> 2', 'IN (1, 3)', '< 0')}"
-            return self.pick("{} OR {}", "NOT ({} AND NOT {})", "({} OR {}) IS NOT FALSE", "({} OR {}) AND " + f"{alias}.o < 9").format(indexed, self.risky(scope))
+            return self.pick(
+                "{} OR {}", "NOT ({} AND NOT {})", "({} OR {}) IS NOT FALSE", "({} OR {}) AND " + f"{alias}.o < 9"
+            ).format(indexed, self.risky(scope))
 
         def write(self):
             """A write that leaves `o` and `w` as they are, so that each new row is allowed."""
@@ -221,15 +244,23 @@ def statements(gen):
             return self.pick(
                 lambda: f"UPDATE {table} x SET {column} = {value(one)} WHERE {self.cond(one)}{returning}",
                 lambda: f"UPDATE {table} x SET {column} = {value(one)}{returning}",
-                lambda: f"UPDATE {table} x SET {column} = {value(two)} FROM {other} y WHERE x.id = y.id AND {self.cond(two, 1)}{returning}",
+                lambda: (
+                    f"UPDATE {table} x SET {column} = {value(two)} FROM {other} y WHERE x.id = y.id AND {self.cond(two, 1)}{returning}"
+                ),
                 lambda: f"UPDATE {table} x SET {column} = {value(one)} WHERE {self.either(one)}{returning}",
                 lambda: f"DELETE FROM {table} x WHERE {self.cond(one)}{returning}",
                 lambda: f"DELETE FROM {table} x WHERE {self.either(one)}{returning}",
-                lambda: f"DELETE FROM {table} x WHERE x.id = {self.r.randint(1, 20)} AND {self.cond(one, 1)}{returning}",
+                lambda: (
+                    f"DELETE FROM {table} x WHERE x.id = {self.r.randint(1, 20)} AND {self.cond(one, 1)}{returning}"
+                ),
                 lambda: f"DELETE FROM {table} x USING {other} y WHERE x.id = y.id AND {self.cond(two, 1)}{returning}",
-                lambda: f"INSERT INTO {table} (id, o, w, {column}) SELECT x.id * 2 + 1001, x.o, x.w, {value(one)} FROM {table} x WHERE {self.cond(one)}",
-                lambda: f"INSERT INTO {table} (id, o, w) SELECT x.id, x.o, x.w FROM {table} x WHERE {self.cond(one)} "
-                f"ON CONFLICT (id) DO UPDATE SET {column} = NULL",
+                lambda: (
+                    f"INSERT INTO {table} (id, o, w, {column}) SELECT x.id * 2 + 1001, x.o, x.w, {value(one)} FROM {table} x WHERE {self.cond(one)}"
+                ),
+                lambda: (
+                    f"INSERT INTO {table} (id, o, w) SELECT x.id, x.o, x.w FROM {table} x WHERE {self.cond(one)} "
+                    f"ON CONFLICT (id) DO UPDATE SET {column} = NULL"
+                ),
             )()
 
         def search(self):
@@ -237,7 +268,9 @@ def statements(gen):
             r, scope = self.r, [[("d", DOCUMENTS)]]
             word = lambda: r.choice(WORDS)
             point = lambda: f"ST_Point({r.randint(0, 9)}, {r.randint(0, 9)})"
-            vector = lambda: self.pick(f"'[{r.randint(-3, 3)}, 1, {r.randint(1, 3)}]'", f"(SELECT v FROM d WHERE id = {r.randint(1, 24)})")
+            vector = lambda: self.pick(
+                f"'[{r.randint(-3, 3)}, 1, {r.randint(1, 3)}]'", f"(SELECT v FROM d WHERE id = {r.randint(1, 24)})"
+            )
             condition = lambda: self.pick(
                 lambda: f"text_match(d, '{word()} {self.pick('OR', 'AND', 'AND NOT')} {word()}')", lambda: f"NOT text_match(d, '{word()}')",
                 lambda: f"text_search(d, '{word()} -{word()}')", lambda: f"text_match(d, '\"{word()} {word()}\"')",
@@ -414,7 +447,10 @@ class Proof:
         if (shape, x.code, y.code) in self.shown or len(self.shown) >= self.options.show:
             return
         self.shown.add((shape, x.code, y.code))
-        print(f"\n{title}\n{text};\n  with hidden rows:    {str(x)[:300]}\n  without hidden rows: {str(y)[:300]}", flush=True)
+        print(
+            f"\n{title}\n{text};\n  with hidden rows:    {str(x)[:300]}\n  without hidden rows: {str(y)[:300]}",
+            flush=True,
+        )
 
 
 def run_case(proof, case, numbers):
@@ -422,12 +458,19 @@ def run_case(proof, case, numbers):
     gen, options, sites = proof.gen, proof.options, proof.sites
     for site, statements_ in setup(case, options.seed, gen).items():
         sites[site].load(statements_, case)
-    all_, seen = ({t: set(ask(sites[s].admin, f"SELECT * FROM {t}").rows) for t in tables_of(gen)} for s in ("guarded", "alone"))
+    all_, seen = (
+        {t: set(ask(sites[s].admin, f"SELECT * FROM {t}").rows) for t in tables_of(gen)} for s in ("guarded", "alone")
+    )
     hidden = {t: all_[t] - seen[t] for t in all_}
     for table in all_:
         x = sites["guarded"].ask(f"SELECT * FROM {table}")
         if x.code or set(x.rows) != seen[table]:
-            proof.report(f"{case.name}: the user must see other rows", f"SELECT * FROM {table}", x, Answer(sorted(seen[table], key=gen.key)))
+            proof.report(
+                f"{case.name}: the user must see other rows",
+                f"SELECT * FROM {table}",
+                x,
+                Answer(sorted(seen[table], key=gen.key)),
+            )
             return
     Statements = statements(gen)
     for n in numbers:
@@ -439,7 +482,6 @@ def run_case(proof, case, numbers):
         text, in_order = made.search() if kind < 0.6 else made.ordered()
         channels = ["pg", made.pick("http", "prepared")] + ["native"] * (n // len(CASES) % options.native == 0)
         proof.query(n, case, text, in_order, channels)
-
 
     stream(proof, case, hidden["r"])
 
@@ -459,20 +501,31 @@ def main():
     parser.add_argument("--queries", type=int, default=2000, help="over all cases")
     parser.add_argument("--case", help="only this one of " + ", ".join(c.name for c in CASES))
     parser.add_argument("--only", type=int, help="only the query with this number")
-    parser.add_argument("--native", type=int, default=25, help="every how many queries of a case the native protocol is asked, too")
+    parser.add_argument(
+        "--native", type=int, default=25, help="every how many queries of a case the native protocol is asked, too"
+    )
     parser.add_argument("--cores", type=int, default=1)
     parser.add_argument("--show", type=int, default=20, help="differences that are printed")
     options = parser.parse_args()
     started, gen = time.monotonic(), load_pgdiff(os.path.join(os.path.dirname(__file__), "pgdiff.py"))
     with contextlib.ExitStack() as stack:
-        sites = {s: Site(options.ndb, stack.enter_context(serving(options.ndb, options.cores))) for s in ("guarded", "alone", "bare")}
+        sites = {
+            s: Site(options.ndb, stack.enter_context(serving(options.ndb, options.cores)))
+            for s in ("guarded", "alone", "bare")
+        }
         proof = Proof(gen, sites, options)
         for at, case in enumerate(CASES):
             numbers = range(at, options.queries, len(CASES)) if options.only is None else [options.only]
-            if options.case in (None, case.name) and (options.only is None or options.case or options.only % len(CASES) == at):
+            if options.case in (None, case.name) and (
+                options.only is None or options.case or options.only % len(CASES) == at
+            ):
                 run_case(proof, case, numbers)
     failed = proof.count.pop("failed", 0)
-    print(f"\nseed {options.seed}: " + ", ".join(f"{k} {v}" for k, v in proof.count.most_common()) + f"; {time.monotonic() - started:.0f} s")
+    print(
+        f"\nseed {options.seed}: "
+        + ", ".join(f"{k} {v}" for k, v in proof.count.most_common())
+        + f"; {time.monotonic() - started:.0f} s"
+    )
     print(f"policies: {sum(proof.count.values()) - failed} passed {failed} failed")
     sys.exit(bool(failed))
 

@@ -40,9 +40,25 @@ class MariaDb(Process):
     def __init__(self, folder):
         super().__init__(folder)
         os.mkdir(folder)
-        self._client = ["mariadb", "--no-defaults", f"--socket={folder}/socket", "--batch", "--skip-column-names", "--force"]
-        server = ["/usr/sbin/mariadbd", "--no-defaults", f"--datadir={folder}", f"--socket={folder}/socket", "--skip-networking",
-                  "--skip-grant-tables", "--innodb-log-file-size=8M", "--innodb-flush-log-at-trx-commit=0", "--default-time-zone=+00:00"]
+        self._client = [
+            "mariadb",
+            "--no-defaults",
+            f"--socket={folder}/socket",
+            "--batch",
+            "--skip-column-names",
+            "--force",
+        ]
+        server = [
+            "/usr/sbin/mariadbd",
+            "--no-defaults",
+            f"--datadir={folder}",
+            f"--socket={folder}/socket",
+            "--skip-networking",
+            "--skip-grant-tables",
+            "--innodb-log-file-size=8M",
+            "--innodb-flush-log-at-trx-commit=0",
+            "--default-time-zone=+00:00",
+        ]
         self.launch(server + ["--user=root"] * (os.getuid() == 0))
         create = [*self._client, "-e", "CREATE DATABASE d"]
         self.wait_until(lambda: subprocess.run(create, capture_output=True).returncode == 0, 0.1)
@@ -53,7 +69,9 @@ class MariaDb(Process):
         output = subprocess.run([*self._client, "d"], input=script, capture_output=True, text=True, timeout=300).stdout
         answers = []
         for sql, text in zip(statements, output.split("#\n")[:-1], strict=True):
-            rows = [tuple(None if value == "NULL" else value for value in line.split("\t")) for line in text.splitlines()]
+            rows = [
+                tuple(None if value == "NULL" else value for value in line.split("\t")) for line in text.splitlines()
+            ]
             errors = [row for row in rows if row[0] == "Error"]
             # A statement that uses no table keeps the errors of the one before.
             if not sql.startswith(("INSERT", "UPDATE", "DELETE", "CREATE", "SELECT")):
@@ -77,27 +95,34 @@ def write(rng, has_nulls):
     where = rng.choice([f"id = {key}", f"id = {key}", f"amount < {amount}", f"id <> {key}", f"part = {key}", "true"])
     portion = f"t FOR PORTION OF valid FROM {first} TO {last}"
     touched = f"since < {last} AND until > {first} AND {first} < {last}"
-    rows = [f"({rng.randrange(4)}, {part()}, {rng.randrange(100)}, {', '.join(span(20))})" for _ in range(rng.choice([1, 1, 2]))]
+    rows = [
+        f"({rng.randrange(4)}, {part()}, {rng.randrange(100)}, {', '.join(span(20))})"
+        for _ in range(rng.choice([1, 1, 2]))
+    ]
     single = f"id = {key} AND since <= {first} AND until > {first}"
-    return rng.choice([
-        *[(f"INSERT INTO t VALUES {', '.join(rows)}", None)] * 6,
-        *[(f"UPDATE {portion} SET amount = amount + 1 WHERE {where}", f"{where} AND {touched}")] * 2,
-        (f"UPDATE {portion} SET amount = {amount} WHERE {where}", f"{where} AND {touched}"),
-        (f"UPDATE {portion} SET id = {(key + 1) % 4} WHERE id = {key}", f"id = {key} AND {touched}"),
-        *[(f"DELETE FROM {portion} WHERE {where}", f"{where} AND {touched}")] * 2,
-        (f"UPDATE t SET amount = amount + 1 WHERE {where}", where),
-        (f"UPDATE t SET amount = amount WHERE {where}", where),
-        (f"UPDATE t SET until = {last} WHERE {single}", single),
-        (f"UPDATE t SET id = {(key + 1) % 4} WHERE {single}", single),
-        (f"DELETE FROM t WHERE {single}", single),
-    ])
+    return rng.choice(
+        [
+            *[(f"INSERT INTO t VALUES {', '.join(rows)}", None)] * 6,
+            *[(f"UPDATE {portion} SET amount = amount + 1 WHERE {where}", f"{where} AND {touched}")] * 2,
+            (f"UPDATE {portion} SET amount = {amount} WHERE {where}", f"{where} AND {touched}"),
+            (f"UPDATE {portion} SET id = {(key + 1) % 4} WHERE id = {key}", f"id = {key} AND {touched}"),
+            *[(f"DELETE FROM {portion} WHERE {where}", f"{where} AND {touched}")] * 2,
+            (f"UPDATE t SET amount = amount + 1 WHERE {where}", where),
+            (f"UPDATE t SET amount = amount WHERE {where}", where),
+            (f"UPDATE t SET until = {last} WHERE {single}", single),
+            (f"UPDATE t SET id = {(key + 1) % 4} WHERE {single}", single),
+            (f"DELETE FROM t WHERE {single}", single),
+        ]
+    )
 
 
 def difference(node, mariadb, rng, counts):
     """Runs one program. Returns None, or its statements and what differs."""
     key, type_ = rng.choice(KEYS), rng.choice(["date", "timestamp"])
-    create = (f"CREATE TABLE t (id int, part int, amount int, since {type_} NOT NULL, until {type_} NOT NULL, "
-              f"PERIOD FOR valid (since, until), {key}) WITH SYSTEM VERSIONING")
+    create = (
+        f"CREATE TABLE t (id int, part int, amount int, since {type_} NOT NULL, until {type_} NOT NULL, "
+        f"PERIOD FOR valid (since, until), {key}) WITH SYSTEM VERSIONING"
+    )
     steps = [[write(rng, "UNIQUE" in key) for _ in range(rng.choice([1, 1, 1, 3]))] for _ in range(STEPS)]
     script = ["DROP TABLE IF EXISTS t", create.replace("timestamp", "datetime")]
     for number, writes in enumerate(steps):
@@ -146,11 +171,26 @@ def difference(node, mariadb, rng, counts):
     (found, commits), (expected, times) = ranked(node.must(own + "ALL")), ranked(mariadb.run([other.format("ALL")])[0])
     counts["versions"] += len(found)
     if found != expected:
-        return log, f"only NodeDB has the versions {set(found) - set(expected)}\nonly MariaDB has {set(expected) - set(found)}"
-    clauses = [(clause, sorted(rng.sample(range(len(times)), 2))) for clause in ["AS OF {}", "BETWEEN {} AND {}", "FROM {} TO {}"] * 2 if len(times) > 1]
-    answers = mariadb.run([other.format(clause.format(*(f"TIMESTAMP from_unixtime({times[at]})" for at in ranks))) for clause, ranks in clauses])
+        return (
+            log,
+            f"only NodeDB has the versions {set(found) - set(expected)}\nonly MariaDB has {set(expected) - set(found)}",
+        )
+    clauses = [
+        (clause, sorted(rng.sample(range(len(times)), 2)))
+        for clause in ["AS OF {}", "BETWEEN {} AND {}", "FROM {} TO {}"] * 2
+        if len(times) > 1
+    ]
+    answers = mariadb.run(
+        [
+            other.format(clause.format(*(f"TIMESTAMP from_unixtime({times[at]})" for at in ranks)))
+            for clause, ranks in clauses
+        ]
+    )
     for (clause, ranks), rows in zip(clauses, answers):
-        found, expected = (ordered(row[:-2] for row in rows) for rows in (node.must(own + clause.format(*(commits[at] for at in ranks))), rows))
+        found, expected = (
+            ordered(row[:-2] for row in rows)
+            for rows in (node.must(own + clause.format(*(commits[at] for at in ranks))), rows)
+        )
         if found != expected:
             return log, f"{clause.format(*ranks)}: NodeDB has {found}\nMariaDB has {expected}"
 

@@ -60,12 +60,16 @@ class Gen:
 
     def privileges(self, relation):
         """Privileges on a relation, some of them on columns."""
-        names = self.r.sample(["SELECT", "INSERT", "UPDATE", "DELETE", "TRUNCATE", "REFERENCES"], self.r.choice([1, 1, 2, 3]))
+        names = self.r.sample(
+            ["SELECT", "INSERT", "UPDATE", "DELETE", "TRUNCATE", "REFERENCES"], self.r.choice([1, 1, 2, 3])
+        )
         if self.r.random() < 0.1:
             return "ALL"
         if self.r.random() < 0.35:
             columns = self.r.sample(COLUMNS[relation].split(), self.r.randint(1, 2))
-            names = [f"{n} ({', '.join(columns)})" if n in ("SELECT", "INSERT", "UPDATE", "REFERENCES") else n for n in names]
+            names = [
+                f"{n} ({', '.join(columns)})" if n in ("SELECT", "INSERT", "UPDATE", "REFERENCES") else n for n in names
+            ]
         return ", ".join(names)
 
     def grant(self):
@@ -87,11 +91,19 @@ class Gen:
             lambda: f"ALTER ROLE {other} {pick('INHERIT', 'NOINHERIT')}",
             lambda: f"ALTER {'VIEW' if relation in VIEWS else 'TABLE'} {relation} OWNER TO {other}",
             lambda: pick(f"ALTER SCHEMA {schema} OWNER TO {other}", f"ALTER SEQUENCE pa.q OWNER TO {other}"),
-            lambda: f"ALTER DEFAULT PRIVILEGES IN SCHEMA {schema} GRANT {pick('SELECT', 'INSERT', 'ALL')} ON TABLES TO {role}",
+            lambda: (
+                f"ALTER DEFAULT PRIVILEGES IN SCHEMA {schema} GRANT {pick('SELECT', 'INSERT', 'ALL')} ON TABLES TO {role}"
+            ),
         )
 
     def condition(self, relation):
-        return self.pick("", "", f" WHERE {self.column(relation)} IS NOT NULL", " WHERE id = 1", f" WHERE EXISTS (SELECT 1 FROM {self.relation()} z WHERE z.id = 1)")
+        return self.pick(
+            "",
+            "",
+            f" WHERE {self.column(relation)} IS NOT NULL",
+            " WHERE id = 1",
+            f" WHERE EXISTS (SELECT 1 FROM {self.relation()} z WHERE z.id = 1)",
+        )
 
     def read(self):
         r, pick = self.r, self.pick
@@ -194,7 +206,9 @@ class Pair:
 def same(x, y, text):
     if x.code or y.code or text.startswith("EXPLAIN"):
         return x.code == y.code
-    return sorted(map(str, x.rows)) == sorted(map(str, y.rows)) and re.findall(r"\d+", x.tag) == re.findall(r"\d+", y.tag)
+    return sorted(map(str, x.rows)) == sorted(map(str, y.rows)) and re.findall(r"\d+", x.tag) == re.findall(
+        r"\d+", y.tag
+    )
 
 
 def fewer(pair, grants, role, text):
@@ -279,7 +293,11 @@ def main():
         run_round(pair, Gen(random.Random(options.seed * 1_000_003 + n)), options, count, shown)
     pair.clean()
     failed = count.pop("failed", 0)
-    print(f"\nseed {options.seed}: " + ", ".join(f"{k} {v}" for k, v in count.most_common()) + f"; {time.monotonic() - started:.0f} s")
+    print(
+        f"\nseed {options.seed}: "
+        + ", ".join(f"{k} {v}" for k, v in count.most_common())
+        + f"; {time.monotonic() - started:.0f} s"
+    )
     print(f"privileges: {count['rows'] + count['error']} passed {failed} failed")
     sys.exit(bool(failed))
 

@@ -7,6 +7,7 @@ with another number of cores. The model scans all documents and shares no code w
 
     python3 oracles/ranked_text.py --ndb target/debug/ndb [--rows 3000] [--queries 40] [--analyzers all]
 """
+
 import argparse
 import functools
 import itertools
@@ -81,7 +82,9 @@ class Analyzer:
         word = word.replace("I", "ı") if self.name == "turkish" else word
         word = word.replace("İ", "i").lower().replace("ς", "σ")
         if "fold_accents" in self.options:
-            word = "".join(c for c in unicodedata.normalize("NFD", word) if not unicodedata.combining(c)).replace("œ", "oe")
+            word = "".join(c for c in unicodedata.normalize("NFD", word) if not unicodedata.combining(c)).replace(
+                "œ", "oe"
+            )
         return word
 
     def stem(self, token):
@@ -168,7 +171,11 @@ class Question:
         for terms in filter(None, (analyzer.terms(kind, text, distance) for text in alternatives)):
             trees.append(("WORDS", terms, column, distance if kind == "slop" else 0))
             for _, term in terms:
-                key = (self.order.setdefault(term, len(self.order)), -1 if boost is None or column is None else column, term)
+                key = (
+                    self.order.setdefault(term, len(self.order)),
+                    -1 if boost is None or column is None else column,
+                    term,
+                )
                 if scores:
                     self.weights[key] = self.weights.get(key, 0.0) + (1 if boost is None else boost)
         return form.format(words, distance), ("OR", trees) if trees else None
@@ -252,7 +259,11 @@ class Table:
 
     def text(self, most):
         count = self.draw.randint(0, 2 if self.analyzer.name == "keyword" else most)
-        return " ".join(self.draw.choices(self.analyzer.words, self.frequencies, k=count)) if self.draw.random() < 0.9 else None
+        return (
+            " ".join(self.draw.choices(self.analyzer.words, self.frequencies, k=count))
+            if self.draw.random() < 0.9
+            else None
+        )
 
     def write(self, db, ids):
         db.execute(f"DELETE FROM {self.name} WHERE id = ANY(%s)", [[id for id in ids if id in self.rows]])
@@ -270,8 +281,12 @@ class Table:
         matching = sorted(id for id, row in documents.items() if question.tree and row.holds(question.tree))
         match, rank = f"text_match({name}, %(q)s)", f"bm25_score({name}, %(q)s)"
         asked = [(f"SELECT id FROM {name} WHERE {match} ORDER BY id", [(id,) for id in matching])]
-        filters = [("true", lambda id: True), ("n = 7", lambda id: id % 50 == 7), ("n < 20", lambda id: id % 50 < 20),
-                   ("mod(id, 3) = 0", lambda id: id % 3 == 0)]
+        filters = [
+            ("true", lambda id: True),
+            ("n = 7", lambda id: id % 50 == 7),
+            ("n < 20", lambda id: id % 50 < 20),
+            ("mod(id, 3) = 0", lambda id: id % 3 == 0),
+        ]
         for where, ids in ((f"{match} AND ", matching), ("", documents)):
             (condition, test), k = draw.choice(filters + filters[:1] * 2), draw.choice([1, 3, 10, 10, 100])
             best = sorted(filter(test, ids), key=lambda id: (-score[id], id))[:k]

@@ -99,9 +99,23 @@ class Commands:
         return kind + str(self.random.randrange(3)) if self.random.random() < 0.93 else self.key()
 
     def value(self):
-        return self.random.choice([
-            "", "a", "b", "abc", "10", "-3", "3.5", "0", "9223372036854775807", "x" * 300, b"\x00\xff\r\n", "1e3", " 1",
-        ])
+        return self.random.choice(
+            [
+                "",
+                "a",
+                "b",
+                "abc",
+                "10",
+                "-3",
+                "3.5",
+                "0",
+                "9223372036854775807",
+                "x" * 300,
+                b"\x00\xff\r\n",
+                "1e3",
+                " 1",
+            ]
+        )
 
     def member(self):
         return self.random.choice(["a", "b", "c", "d", "e", "f", "", "y" * 400, b"\xfe\x00"])
@@ -125,9 +139,20 @@ class Commands:
         return list(words) if self.random.random() < 0.3 else []
 
     def expiry(self):
-        return self.random.choice([
-            [], [], [], ["EX", 100], ["PX", 100000], ["KEEPTTL"], ["EX", 0], ["EX", "x"], ["EXAT", 4102444800], ["EX"],
-        ])
+        return self.random.choice(
+            [
+                [],
+                [],
+                [],
+                ["EX", 100],
+                ["PX", 100000],
+                ["KEEPTTL"],
+                ["EX", 0],
+                ["EX", "x"],
+                ["EXAT", 4102444800],
+                ["EX"],
+            ]
+        )
 
     def draw(self):
         r = self.random
@@ -137,117 +162,141 @@ class Commands:
 
     def on_strings(self, r, of, value, member, number, score):
         k = of("s")
-        return r.choice([
-            lambda: ["GET", k],
-            lambda: ["SET", k, value(), *self.expiry(), *self.maybe(r.choice(["NX", "XX"])), *self.maybe("GET")],
-            lambda: ["SETNX", k, value()],
-            lambda: ["SETEX", k, r.choice([100, 0, "x"]), value()],
-            lambda: ["PSETEX", k, 100000, value()],
-            lambda: ["GETSET", k, value()],
-            lambda: ["GETDEL", k],
-            lambda: ["GETEX", k, *r.choice([[], ["PERSIST"], ["EX", 100], ["EX", 0], ["XX"]])],
-            lambda: ["APPEND", k, value()],
-            lambda: ["STRLEN", k],
-            lambda: [r.choice(["INCR", "DECR"]), k],
-            lambda: [r.choice(["INCRBY", "DECRBY"]), k, number()],
-            lambda: ["INCRBYFLOAT", k, r.choice(["0.1", "1", "-2.5", "3.0e3", "x", "inf"])],
-            lambda: [r.choice(["GETRANGE", "SUBSTR"]), k, number(), number()],
-            lambda: ["SETRANGE", k, r.choice([0, 1, 5, 20, -1]), value()],
-            lambda: ["SETBIT", k, r.choice([0, 7, 8, 100, -1]), r.choice([0, 1, 2])],
-            lambda: ["GETBIT", k, r.choice([0, 7, 8, 100, -1])],
-        ])()
+        return r.choice(
+            [
+                lambda: ["GET", k],
+                lambda: ["SET", k, value(), *self.expiry(), *self.maybe(r.choice(["NX", "XX"])), *self.maybe("GET")],
+                lambda: ["SETNX", k, value()],
+                lambda: ["SETEX", k, r.choice([100, 0, "x"]), value()],
+                lambda: ["PSETEX", k, 100000, value()],
+                lambda: ["GETSET", k, value()],
+                lambda: ["GETDEL", k],
+                lambda: ["GETEX", k, *r.choice([[], ["PERSIST"], ["EX", 100], ["EX", 0], ["XX"]])],
+                lambda: ["APPEND", k, value()],
+                lambda: ["STRLEN", k],
+                lambda: [r.choice(["INCR", "DECR"]), k],
+                lambda: [r.choice(["INCRBY", "DECRBY"]), k, number()],
+                lambda: ["INCRBYFLOAT", k, r.choice(["0.1", "1", "-2.5", "3.0e3", "x", "inf"])],
+                lambda: [r.choice(["GETRANGE", "SUBSTR"]), k, number(), number()],
+                lambda: ["SETRANGE", k, r.choice([0, 1, 5, 20, -1]), value()],
+                lambda: ["SETBIT", k, r.choice([0, 7, 8, 100, -1]), r.choice([0, 1, 2])],
+                lambda: ["GETBIT", k, r.choice([0, 7, 8, 100, -1])],
+            ]
+        )()
 
     def on_keys(self, r, of, value, member, number, score):
         k = self.key()
-        return r.choice([
-            lambda: [r.choice(["DEL", "UNLINK", "EXISTS", "TOUCH"]), *self.several(self.key)],
-            lambda: ["TYPE", k],
-            lambda: ["MGET", *self.several(self.key)],
-            lambda: ["MSET", *self.pairs(lambda: of("s"), value)],
-            lambda: ["MSET", k],
-            lambda: [r.choice(["EXPIRE", "PEXPIRE"]), k, r.choice([200000, 300000, 0, -1, "x"]),
-                     *self.maybe(r.choice(["NX", "XX", "GT", "LT", "no"]))],
-            lambda: ["EXPIREAT", k, r.choice([4102444800, 4102444801, 1])],
-            lambda: [r.choice(["TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME"]), k],
-            lambda: ["PERSIST", k],
-            lambda: ["DBSIZE"],
-            lambda: ["KEYS", r.choice(["*", "s*", "?1", "[hl]*", "x"])],
-            lambda: [r.choice(["nothing", "GET", "SET", "ECHO"]), *self.maybe("a", "b", "c")],
-        ])()
+        return r.choice(
+            [
+                lambda: [r.choice(["DEL", "UNLINK", "EXISTS", "TOUCH"]), *self.several(self.key)],
+                lambda: ["TYPE", k],
+                lambda: ["MGET", *self.several(self.key)],
+                lambda: ["MSET", *self.pairs(lambda: of("s"), value)],
+                lambda: ["MSET", k],
+                lambda: [
+                    r.choice(["EXPIRE", "PEXPIRE"]),
+                    k,
+                    r.choice([200000, 300000, 0, -1, "x"]),
+                    *self.maybe(r.choice(["NX", "XX", "GT", "LT", "no"])),
+                ],
+                lambda: ["EXPIREAT", k, r.choice([4102444800, 4102444801, 1])],
+                lambda: [r.choice(["TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME"]), k],
+                lambda: ["PERSIST", k],
+                lambda: ["DBSIZE"],
+                lambda: ["KEYS", r.choice(["*", "s*", "?1", "[hl]*", "x"])],
+                lambda: [r.choice(["nothing", "GET", "SET", "ECHO"]), *self.maybe("a", "b", "c")],
+            ]
+        )()
 
     def on_hashes(self, r, of, value, member, number, score):
         k = of("h")
-        return r.choice([
-            lambda: [r.choice(["HSET", "HSET", "HMSET"]), k, *self.pairs(member, value)],
-            lambda: ["HSET", k, member()],
-            lambda: ["HSETNX", k, member(), value()],
-            lambda: [r.choice(["HGET", "HEXISTS", "HSTRLEN"]), k, member()],
-            lambda: ["HMGET", k, *self.several(member)],
-            lambda: ["HDEL", k, *self.several(member)],
-            lambda: [r.choice(["HLEN", "HGETALL", "HKEYS", "HVALS"]), k],
-            lambda: ["HINCRBY", k, member(), number()],
-            lambda: ["HINCRBYFLOAT", k, member(), r.choice(["0.5", "2", "x"])],
-        ])()
+        return r.choice(
+            [
+                lambda: [r.choice(["HSET", "HSET", "HMSET"]), k, *self.pairs(member, value)],
+                lambda: ["HSET", k, member()],
+                lambda: ["HSETNX", k, member(), value()],
+                lambda: [r.choice(["HGET", "HEXISTS", "HSTRLEN"]), k, member()],
+                lambda: ["HMGET", k, *self.several(member)],
+                lambda: ["HDEL", k, *self.several(member)],
+                lambda: [r.choice(["HLEN", "HGETALL", "HKEYS", "HVALS"]), k],
+                lambda: ["HINCRBY", k, member(), number()],
+                lambda: ["HINCRBYFLOAT", k, member(), r.choice(["0.5", "2", "x"])],
+            ]
+        )()
 
     def on_lists(self, r, of, value, member, number, score):
         k = of("l")
-        return r.choice([
-            lambda: [r.choice(["LPUSH", "RPUSH", "LPUSHX", "RPUSHX"]), k, *self.several(member)],
-            lambda: [r.choice(["LPOP", "RPOP"]), k, *self.maybe(r.choice([0, 1, 2, 5, -1]))],
-            lambda: ["LLEN", k],
-            lambda: ["LINDEX", k, number()],
-            lambda: ["LRANGE", k, number(), number()],
-            lambda: ["LTRIM", k, r.choice([0, 0, 1, -5]), r.choice([-1, -1, 3, 5, -2])],
-            lambda: ["LSET", k, number(), value()],
-            lambda: ["LREM", k, r.choice([0, 1, -1, 2]), member()],
-            lambda: ["LINSERT", k, r.choice(["BEFORE", "AFTER", "x"]), member(), value()],
-        ])()
+        return r.choice(
+            [
+                lambda: [r.choice(["LPUSH", "RPUSH", "LPUSHX", "RPUSHX"]), k, *self.several(member)],
+                lambda: [r.choice(["LPOP", "RPOP"]), k, *self.maybe(r.choice([0, 1, 2, 5, -1]))],
+                lambda: ["LLEN", k],
+                lambda: ["LINDEX", k, number()],
+                lambda: ["LRANGE", k, number(), number()],
+                lambda: ["LTRIM", k, r.choice([0, 0, 1, -5]), r.choice([-1, -1, 3, 5, -2])],
+                lambda: ["LSET", k, number(), value()],
+                lambda: ["LREM", k, r.choice([0, 1, -1, 2]), member()],
+                lambda: ["LINSERT", k, r.choice(["BEFORE", "AFTER", "x"]), member(), value()],
+            ]
+        )()
 
     def on_sets(self, r, of, value, member, number, score):
         k = of("t")
-        return r.choice([
-            lambda: ["SADD", k, *self.several(member)],
-            lambda: ["SREM", k, *self.several(member)],
-            lambda: ["SISMEMBER", k, member()],
-            lambda: ["SMISMEMBER", k, *self.several(member)],
-            lambda: [r.choice(["SCARD", "SMEMBERS"]), k],
-        ])()
+        return r.choice(
+            [
+                lambda: ["SADD", k, *self.several(member)],
+                lambda: ["SREM", k, *self.several(member)],
+                lambda: ["SISMEMBER", k, member()],
+                lambda: ["SMISMEMBER", k, *self.several(member)],
+                lambda: [r.choice(["SCARD", "SMEMBERS"]), k],
+            ]
+        )()
 
     def on_sorted_sets(self, r, of, value, member, number, score):
         k = of("z")
         options = self.maybe(r.choice(["NX", "XX", "GT", "LT", "CH", "INCR"]))
         limits = self.maybe("LIMIT", r.choice([0, 1, 2]), r.choice([1, 2, -1]))
         scores = self.maybe("WITHSCORES")
-        return r.choice([
-            lambda: ["ZADD", k, *options, *self.pairs(score, member)],
-            lambda: ["ZINCRBY", k, score(), member()],
-            lambda: ["ZREM", k, *self.several(member)],
-            lambda: [r.choice(["ZSCORE", "ZRANK", "ZREVRANK"]), k, member()],
-            lambda: ["ZMSCORE", k, *self.several(member)],
-            lambda: ["ZCARD", k],
-            lambda: [r.choice(["ZRANGE", "ZREVRANGE"]), k, number(), number(), *scores],
-            lambda: [r.choice(["ZRANGEBYSCORE", "ZREVRANGEBYSCORE"]), k, score(), score(), *scores, *limits],
-            lambda: ["ZRANGE", k, score(), score(), "BYSCORE", *self.maybe("REV"), *limits, *scores],
-            lambda: ["ZCOUNT", k, score(), score()],
-            lambda: [r.choice(["ZPOPMIN", "ZPOPMAX"]), k, *self.maybe(r.choice([0, 1, 2, -1]))],
-            lambda: ["ZREMRANGEBYRANK", k, number(), number()],
-            lambda: ["ZREMRANGEBYSCORE", k, score(), score()],
-        ])()
+        return r.choice(
+            [
+                lambda: ["ZADD", k, *options, *self.pairs(score, member)],
+                lambda: ["ZINCRBY", k, score(), member()],
+                lambda: ["ZREM", k, *self.several(member)],
+                lambda: [r.choice(["ZSCORE", "ZRANK", "ZREVRANK"]), k, member()],
+                lambda: ["ZMSCORE", k, *self.several(member)],
+                lambda: ["ZCARD", k],
+                lambda: [r.choice(["ZRANGE", "ZREVRANGE"]), k, number(), number(), *scores],
+                lambda: [r.choice(["ZRANGEBYSCORE", "ZREVRANGEBYSCORE"]), k, score(), score(), *scores, *limits],
+                lambda: ["ZRANGE", k, score(), score(), "BYSCORE", *self.maybe("REV"), *limits, *scores],
+                lambda: ["ZCOUNT", k, score(), score()],
+                lambda: [r.choice(["ZPOPMIN", "ZPOPMAX"]), k, *self.maybe(r.choice([0, 1, 2, -1]))],
+                lambda: ["ZREMRANGEBYRANK", k, number(), number()],
+                lambda: ["ZREMRANGEBYSCORE", k, score(), score()],
+            ]
+        )()
 
     def on_moves(self, r, of, value, member, number, score):
         lists, sets = self.several(lambda: of("l")), self.several(lambda: of("z"))
         side, end = lambda: r.choice(["LEFT", "RIGHT"] * 5 + ["x"]), r.choice(["MIN", "MAX"] * 5 + ["x"])
         timeout, count = r.choice(["0.001"] * 2 + ["-1", "x"]), self.maybe("COUNT", number())
-        return r.choice([
-            lambda: [r.choice(["BLPOP", "BRPOP"]), *lists, timeout],
-            lambda: [r.choice(["BZPOPMIN", "BZPOPMAX"]), *sets, timeout],
-            lambda: ["LMOVE", of("l"), of("l"), side(), side()],
-            lambda: ["BLMOVE", of("l"), of("l"), side(), side(), timeout],
-            lambda: ["BRPOPLPUSH", of("l"), of("l"), timeout],
-            lambda: [*r.choice([["LMPOP"], ["BLMPOP", timeout]]), r.choice([len(lists)] * 5 + [0, 9]), *lists, side(), *count],
-            lambda: [*r.choice([["ZMPOP"], ["BZMPOP", timeout]]), len(sets), *sets, end, *count],
-            lambda: ["RPUSH", of("l"), *self.several(member)],
-        ])()
+        return r.choice(
+            [
+                lambda: [r.choice(["BLPOP", "BRPOP"]), *lists, timeout],
+                lambda: [r.choice(["BZPOPMIN", "BZPOPMAX"]), *sets, timeout],
+                lambda: ["LMOVE", of("l"), of("l"), side(), side()],
+                lambda: ["BLMOVE", of("l"), of("l"), side(), side(), timeout],
+                lambda: ["BRPOPLPUSH", of("l"), of("l"), timeout],
+                lambda: [
+                    *r.choice([["LMPOP"], ["BLMPOP", timeout]]),
+                    r.choice([len(lists)] * 5 + [0, 9]),
+                    *lists,
+                    side(),
+                    *count,
+                ],
+                lambda: [*r.choice([["ZMPOP"], ["BZMPOP", timeout]]), len(sets), *sets, end, *count],
+                lambda: ["RPUSH", of("l"), *self.several(member)],
+            ]
+        )()
 
     def entry_id(self, *others):
         ms = max(0, self.clock - self.random.choice([0, 0, 1, 2, 5, 20, 100]))
@@ -257,37 +306,57 @@ class Commands:
         k, entry = of("x"), self.entry_id
         self.clock += r.random() < 0.3
         bound = lambda end: r.choice([end, end, entry("-", "+"), f"({entry()}"])
-        trim = r.choice([
-            ["MAXLEN", r.choice([0, 3, 50, 90, 90, -1, "x"])], ["MAXLEN", "=", 80], ["MINID", entry()], ["MAXLEN", "~", 1000],
-            ["MAXLEN", 5, "LIMIT", 2], ["LIMIT", 1], ["MAXLEN", 1, "MINID", 1], ["MAXLEN"],
-        ])
+        trim = r.choice(
+            [
+                ["MAXLEN", r.choice([0, 3, 50, 90, 90, -1, "x"])],
+                ["MAXLEN", "=", 80],
+                ["MINID", entry()],
+                ["MAXLEN", "~", 1000],
+                ["MAXLEN", 5, "LIMIT", 2],
+                ["LIMIT", 1],
+                ["MAXLEN", 1, "MINID", 1],
+                ["MAXLEN"],
+            ]
+        )
         keys = list(dict.fromkeys(self.several(lambda: of("x"))))
         new = [*trim, f"{self.clock}-*"] if r.random() < 0.3 else [entry(*[f"{self.clock}-*"] * 8)]
         add = lambda: ["XADD", k, *self.maybe("NOMKSTREAM"), *new, *self.pairs(member, value)]
-        return r.choice([
-            add, add, add,
-            lambda: ["XRANGE", k, bound("-"), bound("+"), *self.maybe("COUNT", number())],
-            lambda: ["XREVRANGE", k, bound("+"), bound("-"), *self.maybe("COUNT", number())],
-            lambda: ["XREAD", *self.maybe("COUNT", r.choice([0, 1, 3])), *self.maybe("BLOCK", r.choice([1, -1])), "STREAMS",
-                     *keys, *(r.choice([0, "$", self.clock - 1, f"{self.clock}-0"]) for _ in keys)],
-            lambda: ["XLEN", k],
-            lambda: ["XDEL", k, *self.several(entry)],
-            lambda: ["XTRIM", k, *trim],
-            lambda: [r.choice(["RENAME", "COPY"]), "x" + str(r.randrange(3)), "x" + str(r.randrange(3))],
-        ])()
+        return r.choice(
+            [
+                add,
+                add,
+                add,
+                lambda: ["XRANGE", k, bound("-"), bound("+"), *self.maybe("COUNT", number())],
+                lambda: ["XREVRANGE", k, bound("+"), bound("-"), *self.maybe("COUNT", number())],
+                lambda: [
+                    "XREAD",
+                    *self.maybe("COUNT", r.choice([0, 1, 3])),
+                    *self.maybe("BLOCK", r.choice([1, -1])),
+                    "STREAMS",
+                    *keys,
+                    *(r.choice([0, "$", self.clock - 1, f"{self.clock}-0"]) for _ in keys),
+                ],
+                lambda: ["XLEN", k],
+                lambda: ["XDEL", k, *self.several(entry)],
+                lambda: ["XTRIM", k, *trim],
+                lambda: [r.choice(["RENAME", "COPY"]), "x" + str(r.randrange(3)), "x" + str(r.randrange(3))],
+            ]
+        )()
 
     def on_names(self, r, of, value, member, number, score):
         # Ranges of names are defined where all scores are the same. No other command writes these keys.
         k = "n" + str(r.randrange(2))
         limits = self.maybe("LIMIT", r.choice([0, 1, 2]), r.choice([1, 2, -1]))
-        return r.choice([
-            lambda: ["ZADD", k, *self.pairs(lambda: 0, member)],
-            lambda: ["ZREM", k, *self.several(member)],
-            lambda: [r.choice(["ZRANGEBYLEX", "ZREVRANGEBYLEX"]), k, self.bound(), self.bound(), *limits],
-            lambda: ["ZRANGE", k, self.bound(), self.bound(), "BYLEX", *self.maybe("REV"), *limits],
-            lambda: ["ZLEXCOUNT", k, self.bound(), self.bound()],
-            lambda: ["ZREMRANGEBYLEX", k, self.bound(), self.bound()],
-        ])()
+        return r.choice(
+            [
+                lambda: ["ZADD", k, *self.pairs(lambda: 0, member)],
+                lambda: ["ZREM", k, *self.several(member)],
+                lambda: [r.choice(["ZRANGEBYLEX", "ZREVRANGEBYLEX"]), k, self.bound(), self.bound(), *limits],
+                lambda: ["ZRANGE", k, self.bound(), self.bound(), "BYLEX", *self.maybe("REV"), *limits],
+                lambda: ["ZLEXCOUNT", k, self.bound(), self.bound()],
+                lambda: ["ZREMRANGEBYLEX", k, self.bound(), self.bound()],
+            ]
+        )()
 
 
 # ---- comparison ---------------------------------------------------------------------------------
@@ -367,16 +436,30 @@ def messages(port, version, seed, steps):
     channel, pattern = lambda: r.choice(["a", "ab", "b", b"\0\r\n"]), lambda: r.choice(["*", "a*", "?", "[ab]", "a"])
     publish = lambda: ["PUBLISH", channel(), r.randrange(1000)]
     for step in range(steps):
-        seen.append(publisher.ask(r.choice([
-            [publish()], [["MULTI"], publish(), ["SET", "published", 1], publish(), [r.choice(["EXEC", "DISCARD"])]],
-            [["PUBSUB", "NUMSUB", channel(), channel()], ["PUBSUB", "NUMPAT"]],
-        ])))
+        seen.append(
+            publisher.ask(
+                r.choice(
+                    [
+                        [publish()],
+                        [["MULTI"], publish(), ["SET", "published", 1], publish(), [r.choice(["EXEC", "DISCARD"])]],
+                        [["PUBSUB", "NUMSUB", channel(), channel()], ["PUBSUB", "NUMPAT"]],
+                    ]
+                )
+            )
+        )
         seen.append(sorted(publisher.ask([["PUBSUB", "CHANNELS", r.choice(["a*", "b"])]])[0]))
         # The last command is answered after all earlier messages.
-        command = r.choice([
-            ["SUBSCRIBE", channel(), channel()], ["PSUBSCRIBE", pattern()], ["UNSUBSCRIBE", channel()],
-            ["PUNSUBSCRIBE", pattern()], ["PING"], ["GET", "published"], ["SUBSCRIBE"],
-        ])
+        command = r.choice(
+            [
+                ["SUBSCRIBE", channel(), channel()],
+                ["PSUBSCRIBE", pattern()],
+                ["UNSUBSCRIBE", channel()],
+                ["PUNSUBSCRIBE", pattern()],
+                ["PING"],
+                ["GET", "published"],
+                ["SUBSCRIBE"],
+            ]
+        )
         for subscriber in subscribers:
             received = [[], []]
             for part, sent in zip(received, [[], [command] if r.random() < 0.5 else []]):
@@ -411,8 +494,14 @@ def waits(port, version):
     seen += [[client.read(), client.read()] for client in clients] + writer.ask([["LRANGE", "w", 0, -1], ["DEL", "w"]])
     for waiting, writes in [
         ([["BLMOVE", "v", "w", "LEFT", "LEFT", 0], ["BRPOP", "w", 0]], [["LPUSH", "v", "moved"]]),
-        ([["BZPOPMIN", "v", 0], ["BZMPOP", 0, 1, "v", "MAX"]], [["SET", "v", 1], ["DEL", "v"], ["ZADD", "v", 1, "a", 2, "b"]]),
-        ([["BLPOP", "v", 0]], [["SELECT", 1], ["MULTI"], ["RPUSH", "v", 1], ["SELECT", 0], ["RPUSH", "v", 2], ["EXEC"]]),
+        (
+            [["BZPOPMIN", "v", 0], ["BZMPOP", 0, 1, "v", "MAX"]],
+            [["SET", "v", 1], ["DEL", "v"], ["ZADD", "v", 1, "a", 2, "b"]],
+        ),
+        (
+            [["BLPOP", "v", 0]],
+            [["SELECT", 1], ["MULTI"], ["RPUSH", "v", 1], ["SELECT", 0], ["RPUSH", "v", 2], ["EXEC"]],
+        ),
         ([["BLPOP", "v", 0]], [["RPUSH", "w", 1], ["RENAME", "w", "v"]]),
         ([["XREAD", "BLOCK", 0, "STREAMS", "w", "v", "$", "$"]] * 2, [["XADD", "v", "5-1", "a", 1]]),
         ([["XREAD", "BLOCK", 0, "STREAMS", "v", "$"]], [["XADD", "v", "6-1", "a", 2]]),

@@ -6,14 +6,18 @@ must have a reason for each of them. Use an empty database on both sides.
 
     python3 oracles/regression.py --ref DSN --dut DSN plpgsql.sql triggers.sql
 """
+
 import argparse
 import collections
 import re
 
 import psycopg
 
-TOKEN = re.compile(r"""(?P<skipped>--[^\n]*|/\*.*?\*/|\\[^\n]*)|\$(?P<tag>\w*)\$.*?\$(?P=tag)\$"""
-                   r"""|'(?:[^'\\]|\\.)*'|"[^"]*"|\w+|.""", re.S)
+TOKEN = re.compile(
+    r"""(?P<skipped>--[^\n]*|/\*.*?\*/|\\[^\n]*)|\$(?P<tag>\w*)\$.*?\$(?P=tag)\$"""
+    r"""|'(?:[^'\\]|\\.)*'|"[^"]*"|\w+|.""",
+    re.S,
+)
 COPY_DATA = re.compile(r"^copy [^;]*from stdin[^;]*;.*?^\\\.$", re.I | re.M | re.S)
 # These need files, or would change the server beyond one database.
 LEFT_OUT = re.compile(r"copy|vacuum|(create|drop) database|create (role|user)", re.I)
@@ -41,8 +45,10 @@ def play(target, texts):
         for text in texts:
             notices.clear()
             result = connection.pgconn.exec_(text.encode())
-            rows = [repr([result.get_value(row, column) for column in range(result.nfields)])
-                    for row in range(result.ntuples)]
+            rows = [
+                repr([result.get_value(row, column) for column in range(result.nfields)])
+                for row in range(result.ntuples)
+            ]
             code = result.error_field(psycopg.pq.DiagnosticField.SQLSTATE)
             yield code and code.decode(), rows if "order by" in text.lower() else sorted(rows), list(notices)
 
@@ -70,7 +76,9 @@ def main():
         for text, own, expected in zip(texts, play(arguments.dut, texts), play(arguments.ref, texts)):
             counts[found := kind(own, expected)] += 1
             if found != "same" and not own[0]:
-                print(f"{found}: {' '.join(text.split()):.200}\n  NodeDB:     {own!s:.300}\n  PostgreSQL: {expected!s:.300}")
+                print(
+                    f"{found}: {' '.join(text.split()):.200}\n  NodeDB:     {own!s:.300}\n  PostgreSQL: {expected!s:.300}"
+                )
         print(f"{path}: {dict(counts.most_common())}", flush=True)
 
 

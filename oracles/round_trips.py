@@ -21,32 +21,94 @@ from server import Server
 # Types that no column can have.
 PSEUDO = {"record", "trigger", "void"}
 SAMPLES = {
-    "bool": ["t"], "int2": ["-32768"], "int4": ["-2147483648"], "int8": ["9223372036854775807"], "oid": ["4294967295"],
-    "float4": ["NaN", "-0", "1e-45", "3.4028235e38"], "float8": ["-Infinity", "5e-324", "0.30000000000000004"],
-    "numeric": ["NaN", "Infinity", "1.10", "1e300", "1e-300"], "text": ["", "\\.", "a\tb\r\n\\N", "NULL"], "varchar": [" a "],
-    "bpchar": ["a "], "name": ["a b"], '"char"': ["\\377", ""], "citext": ["Ab"], "bytea": ["\\x00ff5c"], "bit": ["1"], "varbit": ["", "101"],
-    "uuid": ["00112233-4455-6677-8899-aabbccddeeff"], "date": ["4713-01-01 BC", "infinity", "5874897-12-31"],
-    "time": ["24:00"], "timetz": ["23:59:59.999999-15:59:59"], "timestamp": ["0001-01-01 00:00:00.000001 BC", "-infinity"],
-    "timestamptz": ["1800-01-01 00:00+00:53:28"], "interval": ["-1 mon 2 days -00:00:00.000001", "178000000 years"],
-    "json": [' {"a": 1,\n "a": 1e400} ', '"\\u0000"'], "jsonb": ["null", '{"$serde_json::private::RawValue": "1"}', "[" * 200 + "1.10" + "]" * 200],
-    "jsonpath": ['strict $."a b"[*] ? (@ like_regex "\\\\d" flag "i")'], "inet": ["::ffff:1.2.3.4/120"], "cidr": ["10/8"],
-    "macaddr": ["08:00:2b:01:02:03"], "macaddr8": ["08:00:2b:01:02:03:04:05"], "tid": ["(1,2)"], "refcursor": ["a"],
-    "int4range": ["empty", "(,3]"], "int8range": ["[1,)"], "numrange": ["(1.0,NaN]"], "daterange": ["[-infinity,infinity]"],
-    "tsrange": ["[2020-01-01,)"], "tstzrange": ["[2020-01-01,)"], "int4multirange": ["{}"], "int8multirange": ["{[1,2),[4,5)}"],
-    "nummultirange": ["{(,)}"], "datemultirange": ["{[2020-01-01,)}"], "tsmultirange": ["{[2020-01-01,)}"], "tstzmultirange": ["{[2020-01-01,)}"],
-    "tsvector": ["", "'a''b\\\\':1A"], "tsquery": ["", "!(a:*A <2> b) | c"], "regconfig": ["english"], "regdictionary": ["simple"],
-    "regclass": ["of_int4", '"Odd one".seen', "pg_class", "-"], "regtype": ["integer[]", '"Odd one".mood', "timestamptz"],
-    "regnamespace": ['"Odd one"'], "regrole": ["clerk"], "regproc": ["twice"], "regprocedure": ["twice(integer)", "counted()"],
-    "vector": ["[1e-45,-0]"], "halfvec": ["[65504,6e-8]"], "sparsevec": ["{1:1.5}/3", "{}/2"], "box2d": ["BOX(0.1 0.30000000000000004,1 2)"],
+    "bool": ["t"],
+    "int2": ["-32768"],
+    "int4": ["-2147483648"],
+    "int8": ["9223372036854775807"],
+    "oid": ["4294967295"],
+    "float4": ["NaN", "-0", "1e-45", "3.4028235e38"],
+    "float8": ["-Infinity", "5e-324", "0.30000000000000004"],
+    "numeric": ["NaN", "Infinity", "1.10", "1e300", "1e-300"],
+    "text": ["", "\\.", "a\tb\r\n\\N", "NULL"],
+    "varchar": [" a "],
+    "bpchar": ["a "],
+    "name": ["a b"],
+    '"char"': ["\\377", ""],
+    "citext": ["Ab"],
+    "bytea": ["\\x00ff5c"],
+    "bit": ["1"],
+    "varbit": ["", "101"],
+    "uuid": ["00112233-4455-6677-8899-aabbccddeeff"],
+    "date": ["4713-01-01 BC", "infinity", "5874897-12-31"],
+    "time": ["24:00"],
+    "timetz": ["23:59:59.999999-15:59:59"],
+    "timestamp": ["0001-01-01 00:00:00.000001 BC", "-infinity"],
+    "timestamptz": ["1800-01-01 00:00+00:53:28"],
+    "interval": ["-1 mon 2 days -00:00:00.000001", "178000000 years"],
+    "json": [' {"a": 1,\n "a": 1e400} ', '"\\u0000"'],
+    "jsonb": ["null", '{"$serde_json::private::RawValue": "1"}', "[" * 200 + "1.10" + "]" * 200],
+    "jsonpath": ['strict $."a b"[*] ? (@ like_regex "\\\\d" flag "i")'],
+    "inet": ["::ffff:1.2.3.4/120"],
+    "cidr": ["10/8"],
+    "macaddr": ["08:00:2b:01:02:03"],
+    "macaddr8": ["08:00:2b:01:02:03:04:05"],
+    "tid": ["(1,2)"],
+    "refcursor": ["a"],
+    "int4range": ["empty", "(,3]"],
+    "int8range": ["[1,)"],
+    "numrange": ["(1.0,NaN]"],
+    "daterange": ["[-infinity,infinity]"],
+    "tsrange": ["[2020-01-01,)"],
+    "tstzrange": ["[2020-01-01,)"],
+    "int4multirange": ["{}"],
+    "int8multirange": ["{[1,2),[4,5)}"],
+    "nummultirange": ["{(,)}"],
+    "datemultirange": ["{[2020-01-01,)}"],
+    "tsmultirange": ["{[2020-01-01,)}"],
+    "tstzmultirange": ["{[2020-01-01,)}"],
+    "tsvector": ["", "'a''b\\\\':1A"],
+    "tsquery": ["", "!(a:*A <2> b) | c"],
+    "regconfig": ["english"],
+    "regdictionary": ["simple"],
+    "regclass": ["of_int4", '"Odd one".seen', "pg_class", "-"],
+    "regtype": ["integer[]", '"Odd one".mood', "timestamptz"],
+    "regnamespace": ['"Odd one"'],
+    "regrole": ["clerk"],
+    "regproc": ["twice"],
+    "regprocedure": ["twice(integer)", "counted()"],
+    "vector": ["[1e-45,-0]"],
+    "halfvec": ["[65504,6e-8]"],
+    "sparsevec": ["{1:1.5}/3", "{}/2"],
+    "box2d": ["BOX(0.1 0.30000000000000004,1 2)"],
     "geometry": ["SRID=3857;POINT(0.30000000000000004 1)", "POINT EMPTY", "GEOMETRYCOLLECTION(POLYGON EMPTY)"],
-    "geography": ["LINESTRING(0 0,1 1)"], "h3index": ["8928308280fffff"],
+    "geography": ["LINESTRING(0 0,1 1)"],
+    "h3index": ["8928308280fffff"],
 }
 DECLARED = {
-    "numeric(5,-2)": "1200", "numeric(60,50)": "1.5", "char(3)": "a", "varchar(2)[]": "{a}", "bit(3)": "101", "varbit(3)": "1",
-    "time(0)": "10:00", "timetz(1)": "10:00+01", "timestamp(3)": "2020-01-01", "timestamptz(0)": "2020-01-01", "interval(2)": "1s",
-    "vector(2)": "[1,2]", "halfvec(2)": "[1,2]", "sparsevec(3)": "{1:1}/3", "geometry(Point,3857)": "SRID=3857;POINT(1 2)",
-    "geography(Polygon)": "POLYGON((0 0,1 0,1 1,0 0))", "int[]": "[0:1][-1:-1]={{1},{NULL}}", 'text COLLATE "C"': "a", 'text COLLATE "de-x-icu"': "a",
-    '"Odd one".mood': "it's", '"Odd one".mood[]': "{sad}", "pair": '(,"")', "pair[]": '{"(1,a)",NULL}', "positive": "1",
+    "numeric(5,-2)": "1200",
+    "numeric(60,50)": "1.5",
+    "char(3)": "a",
+    "varchar(2)[]": "{a}",
+    "bit(3)": "101",
+    "varbit(3)": "1",
+    "time(0)": "10:00",
+    "timetz(1)": "10:00+01",
+    "timestamp(3)": "2020-01-01",
+    "timestamptz(0)": "2020-01-01",
+    "interval(2)": "1s",
+    "vector(2)": "[1,2]",
+    "halfvec(2)": "[1,2]",
+    "sparsevec(3)": "{1:1}/3",
+    "geometry(Point,3857)": "SRID=3857;POINT(1 2)",
+    "geography(Polygon)": "POLYGON((0 0,1 0,1 1,0 0))",
+    "int[]": "[0:1][-1:-1]={{1},{NULL}}",
+    'text COLLATE "C"': "a",
+    'text COLLATE "de-x-icu"': "a",
+    '"Odd one".mood': "it's",
+    '"Odd one".mood[]': "{sad}",
+    "pair": '(,"")',
+    "pair[]": '{"(1,a)",NULL}',
+    "positive": "1",
 }
 
 # One statement on each line.
@@ -211,17 +273,23 @@ def literal(text):
 
 def columns(connection):
     """The statements for a table of each type, and the types that have no sample."""
-    known = connection.execute("SELECT typname, typarray <> 0 FROM pg_type WHERE typtype IN ('b', 'r', 'm') AND typcategory <> 'A'")
+    known = connection.execute(
+        "SELECT typname, typarray <> 0 FROM pg_type WHERE typtype IN ('b', 'r', 'm') AND typcategory <> 'A'"
+    )
     known = {'"char"' if name == "char" else name: has_array for name, has_array in known if name not in PSEUDO}
     statements = []
     for name, samples in SAMPLES.items():
         table = "of_" + name.strip('"')
-        statements.append(f"CREATE TABLE {table} (n int PRIMARY KEY, v {name}, a {name + '[]' if known.get(name) else 'int'})")
+        statements.append(
+            f"CREATE TABLE {table} (n int PRIMARY KEY, v {name}, a {name + '[]' if known.get(name) else 'int'})"
+        )
         for n, sample in enumerate(samples):
             array = f"ARRAY[{literal(sample)}::{name}, NULL]::{name}[]" if known.get(name) else "NULL"
             statements.append(f"INSERT INTO {table} VALUES ({n}, {literal(sample)}, {array})")
     for at, (name, sample) in enumerate(DECLARED.items()):
-        statements.append(f"CREATE TABLE declared_{at} (v {name} DEFAULT {literal(sample)}); INSERT INTO declared_{at} DEFAULT VALUES")
+        statements.append(
+            f"CREATE TABLE declared_{at} (v {name} DEFAULT {literal(sample)}); INSERT INTO declared_{at} DEFAULT VALUES"
+        )
     return statements, sorted(set(known) - set(SAMPLES))
 
 
@@ -256,7 +324,9 @@ class Run:
     def compare(self, what, first, second):
         """The order of statements follows the OIDs, so it may differ. So may the spelling of names in `public`."""
         lines = [sorted(line for line in text.replace("public.", "").split("\n") if line) for text in (first, second)]
-        changed = [line[:300] for line in difflib.unified_diff(*lines, n=0, lineterm="") if line[:2] not in ("--", "++", "@@")]
+        changed = [
+            line[:300] for line in difflib.unified_diff(*lines, n=0, lineterm="") if line[:2] not in ("--", "++", "@@")
+        ]
         if changed:
             self.problems.append(f"{what}:\n  " + "\n  ".join(changed))
 

@@ -36,7 +36,11 @@ def random_expression(rng):
     def field(low, high, star):
         a, b = sorted(rng.randint(low, high) for _ in range(2))
         step = rng.randint(2, max(2, high // 2))
-        return "*" if rng.random() < star else rng.choice([f"{a}", f"{a}", f"{a},{b}", f"{a}-{b}", f"{a}-{b}/{step}", f"*/{step}"])
+        return (
+            "*"
+            if rng.random() < star
+            else rng.choice([f"{a}", f"{a}", f"{a},{b}", f"{a}-{b}", f"{a}-{b}/{step}", f"*/{step}"])
+        )
 
     weekday = rng.choice([field(0, 7, 0.5), field(0, 7, 0.5), "SUN", "MON-FRI", "0L", "0#1"])
     day = rng.choice([field(1, 31, 0.6), field(1, 31, 0.6), "L"])
@@ -112,14 +116,20 @@ class FakeClockServer(Server):
     """A server whose wall clock is set from outside, with a connection. The constructor does not start it."""
 
     def __init__(self, ndb):
-        libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1") + glob.glob("/usr/lib*/faketime/libfaketimeMT.so.1")
+        libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1") + glob.glob(
+            "/usr/lib*/faketime/libfaketimeMT.so.1"
+        )
         if not libraries:
             raise SystemExit("libfaketime is not installed")
         super().__init__(ndb, is_started=False)
         self.connection = None
         self.environment = {
-            "LD_PRELOAD": libraries[0], "FAKETIME_TIMESTAMP_FILE": f"{self.folder}/clock", "FAKETIME_NO_CACHE": "1",
-            "FAKETIME_DONT_FAKE_MONOTONIC": "1", "FAKETIME_FORCE_MONOTONIC_FIX": "0", "TZ": "UTC",
+            "LD_PRELOAD": libraries[0],
+            "FAKETIME_TIMESTAMP_FILE": f"{self.folder}/clock",
+            "FAKETIME_NO_CACHE": "1",
+            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+            "FAKETIME_FORCE_MONOTONIC_FIX": "0",
+            "TZ": "UTC",
         }
 
     def set_clock(self, seconds):
@@ -152,9 +162,13 @@ def simulate(node, rng, schedules, stops):
     node.connection.execute("CREATE TABLE runs (schedule int, due timestamptz)")
     for number, (expression, zone, missed, _) in enumerate(schedules):
         insert = f"INSERT INTO runs VALUES ({number}, current_setting('schedule.scheduled_at')::timestamptz)"
-        statement = rng.choice([insert, insert, f"DO $$ BEGIN {insert}; END $$", f"DO $$ BEGIN ROLLBACK; {insert}; COMMIT; END $$"])
-        node.connection.execute(f"CREATE SCHEDULE s{number} CRON '{expression}' TIME ZONE '{zone}' "
-                                f"WITH (missed = '{missed}', history = 3) AS {statement}")
+        statement = rng.choice(
+            [insert, insert, f"DO $$ BEGIN {insert}; END $$", f"DO $$ BEGIN ROLLBACK; {insert}; COMMIT; END $$"]
+        )
+        node.connection.execute(
+            f"CREATE SCHEDULE s{number} CRON '{expression}' TIME ZONE '{zone}' "
+            f"WITH (missed = '{missed}', history = 3) AS {statement}"
+        )
     kills = 0
     for number, now in enumerate(stops):
         if number % 3 == 1:
@@ -197,7 +211,9 @@ def main():
         if found != expected:
             failed += 1
             shown = lambda dues: [datetime.fromtimestamp(due, ZoneInfo(zone)).isoformat() for due in sorted(dues)[:4]]
-            print(f"'{expression}' in {zone}, missed = {missed}: extra {shown(found - expected)}, lacking {shown(expected - found)}")
+            print(
+                f"'{expression}' in {zone}, missed = {missed}: extra {shown(found - expected)}, lacking {shown(expected - found)}"
+            )
     print(f"{len(rows)} runs in a year, {len(stops)} jumps, {kills} kills")
     print(f"schedules: {len(schedules) - failed} passed {failed} failed")
     return 1 if failed else 0

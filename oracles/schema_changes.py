@@ -9,6 +9,7 @@ rollbacks. Both servers must accept and refuse the same statements, with the sam
 columns and rows afterwards. What NodeDB refuses with 0A000 is counted and taken back on both. Exit status 1
 when anything differed. Needs psycopg.
 """
+
 import argparse
 import collections
 import random
@@ -104,22 +105,31 @@ class Gen:
             to = r.choice(TYPES)
             return f"ALTER {name} TYPE {to}" + r.choice(["", f" USING {name}::{to}", f" USING {name}::text::{to}"])
         if r.random() < 0.3:
-            change = r.choice([f"SET DEFAULT {self.value(type_).replace('NULL', '1')}", "DROP DEFAULT", "SET NOT NULL", "DROP NOT NULL"])
+            change = r.choice(
+                [
+                    f"SET DEFAULT {self.value(type_).replace('NULL', '1')}",
+                    "DROP DEFAULT",
+                    "SET NOT NULL",
+                    "DROP NOT NULL",
+                ]
+            )
             return f"ALTER {name} {change}"
         other = r.choice(sorted(self.tables))
         to, _ = self.some(other)
-        return r.choice([
-            f"ADD PRIMARY KEY ({name})",
-            f"ADD CONSTRAINT k PRIMARY KEY ({name}, {self.some(table)[0]})",
-            f"DROP CONSTRAINT {table}_pkey" + r.choice(["", " CASCADE"]),
-            f"DROP CONSTRAINT {r.choice('kqcf')}" + r.choice(["", " CASCADE"]),
-            f"ADD CONSTRAINT q UNIQUE ({name})",
-            f"ADD CONSTRAINT c CHECK ({name} IS NULL OR length({name}::text) < {r.randint(1, 12)})",
-            f"ADD CONSTRAINT f FOREIGN KEY ({name}) REFERENCES {other} ({to})",
-            f"ADD FOREIGN KEY ({name}) REFERENCES {other}",
-            f"RENAME CONSTRAINT {r.choice('kqcf')} TO {r.choice('kqcf')}",
-            f"RENAME TO {r.choice(TABLES)}",
-        ])
+        return r.choice(
+            [
+                f"ADD PRIMARY KEY ({name})",
+                f"ADD CONSTRAINT k PRIMARY KEY ({name}, {self.some(table)[0]})",
+                f"DROP CONSTRAINT {table}_pkey" + r.choice(["", " CASCADE"]),
+                f"DROP CONSTRAINT {r.choice('kqcf')}" + r.choice(["", " CASCADE"]),
+                f"ADD CONSTRAINT q UNIQUE ({name})",
+                f"ADD CONSTRAINT c CHECK ({name} IS NULL OR length({name}::text) < {r.randint(1, 12)})",
+                f"ADD CONSTRAINT f FOREIGN KEY ({name}) REFERENCES {other} ({to})",
+                f"ADD FOREIGN KEY ({name}) REFERENCES {other}",
+                f"RENAME CONSTRAINT {r.choice('kqcf')} TO {r.choice('kqcf')}",
+                f"RENAME TO {r.choice(TABLES)}",
+            ]
+        )
 
     def statement(self):
         r = self.r
@@ -140,7 +150,9 @@ class Gen:
         if choice < 0.55:
             return f"CREATE INDEX ON {table} ({self.some(table)[0]})"
         if choice < 0.57:
-            return f"DROP TABLE {', '.join(r.sample(sorted(self.tables), r.randint(1, len(self.tables))))}" + r.choice(["", " CASCADE"])
+            return f"DROP TABLE {', '.join(r.sample(sorted(self.tables), r.randint(1, len(self.tables))))}" + r.choice(
+                ["", " CASCADE"]
+            )
         return f"ALTER TABLE {table} {self.alter(table)}"
 
 
@@ -158,8 +170,11 @@ def ask(connection, text):
 
 
 def columns(connection):
-    rows = ask(connection, """SELECT table_name, column_name, data_type, is_nullable, column_default IS NOT NULL
-        FROM information_schema.columns WHERE table_schema = 'public' ORDER BY table_name, ordinal_position""")
+    rows = ask(
+        connection,
+        """SELECT table_name, column_name, data_type, is_nullable, column_default IS NOT NULL
+        FROM information_schema.columns WHERE table_schema = 'public' ORDER BY table_name, ordinal_position""",
+    )
     found = collections.defaultdict(list)
     for table, *column in rows:
         found[table].append(column)
@@ -187,7 +202,7 @@ def clear(connection):
     connection.execute("ROLLBACK")
     # One whose last column was dropped has none.
     tables = "SELECT relname FROM pg_class WHERE relkind = 'r' AND relnamespace = 'public'::regnamespace"
-    for table, in ask(connection, tables):
+    for (table,) in ask(connection, tables):
         connection.execute(f"DROP TABLE IF EXISTS {table} CASCADE")
 
 
@@ -242,11 +257,16 @@ def main():
         except (Differs, psycopg.Error) as difference:
             differences += 1
             if differences <= a.show:
-                print(f"\n#{number} seed {a.seed}: {difference}\n  after:\n    " + "\n    ".join(history[-25:]), flush=True)
+                print(
+                    f"\n#{number} seed {a.seed}: {difference}\n  after:\n    " + "\n    ".join(history[-25:]),
+                    flush=True,
+                )
             clear(ref), clear(dut)
             history = []
-    print(f"{transactions} transactions, {done['done']} statements done, {done['failed']} failed on both, "
-          f"{sum(refused.values())} refused, {differences} differences")
+    print(
+        f"{transactions} transactions, {done['done']} statements done, {done['failed']} failed on both, "
+        f"{sum(refused.values())} refused, {differences} differences"
+    )
     for message, count in refused.most_common(12):
         print(f"  {count} × {message}")
     sys.exit(differences > 0)

@@ -36,7 +36,9 @@ from server import Server
 
 RECORDED = os.path.join(os.path.dirname(os.path.abspath(__file__)), "shapes.json.gz")
 NUMBER = re.compile(r"-?\d+\.?\d*(?:e[-+]?\d+)?")
-RELATIONS = "Intersects Disjoint Contains Within ContainsProperly Covers CoveredBy Equals Touches Crosses Overlaps".split()
+RELATIONS = (
+    "Intersects Disjoint Contains Within ContainsProperly Covers CoveredBy Equals Touches Crosses Overlaps".split()
+)
 JOINED_ROWS = 150
 
 
@@ -58,7 +60,7 @@ class Shapes:
     def line(self):
         if len(self.pool) > 3 and self.random.random() < 0.4:
             at = self.random.randrange(len(self.pool) - 2)
-            points = self.pool[at:at + self.random.randint(2, 4)]
+            points = self.pool[at : at + self.random.randint(2, 4)]
         else:
             points = [self.point() for _ in range(self.random.randint(2, 5))]
         return points + points[:1] if self.random.random() < 0.1 else points
@@ -72,7 +74,7 @@ class Shapes:
             turns = [(at + self.random.random() * 0.8) * math.tau / count for at in range(count)]
             reaches = [radius * self.random.uniform(0.6, 1) for _ in turns]
             points = [self.placed(x + r * math.cos(t), y + r * math.sin(t)) for r, t in zip(reaches, turns)]
-        points = points[::self.random.choice([1, -1])]
+        points = points[:: self.random.choice([1, -1])]
         return points + points[:1]
 
     def polygon(self, x=None, radius=None):
@@ -84,7 +86,15 @@ class Shapes:
         return [self.ring(x, y, radius), *holes]
 
     def shape(self, depth=0):
-        kinds = ["POINT", "LINESTRING", "POLYGON", "MULTIPOINT", "MULTILINESTRING", "MULTIPOLYGON", "GEOMETRYCOLLECTION"]
+        kinds = [
+            "POINT",
+            "LINESTRING",
+            "POLYGON",
+            "MULTIPOINT",
+            "MULTILINESTRING",
+            "MULTIPOLYGON",
+            "GEOMETRYCOLLECTION",
+        ]
         kind = self.random.choices(kinds, [2, 4, 8, 1, 2, 2, 0 if depth else 1])[0]
         if self.random.random() < 0.015:
             return kind, []
@@ -120,7 +130,9 @@ def wkt(shape):
 
 def described(shape):
     """What two equal results have in common, whatever the order of their vertices."""
-    measures = "ST_Area(r), ST_Length(r), ST_Perimeter(r), ST_NPoints(ST_CollectionExtract(r, 1)), ST_AsText(ST_Centroid(r))"
+    measures = (
+        "ST_Area(r), ST_Length(r), ST_Perimeter(r), ST_NPoints(ST_CollectionExtract(r, 1)), ST_AsText(ST_Centroid(r))"
+    )
     return f"concat_ws(' ', ST_Dimension(r), {measures}, ST_IsValid(r))", shape
 
 
@@ -129,39 +141,93 @@ def questions():
     text = lambda shape: ("ST_AsEWKT(r)", shape)
     plain = lambda value: (value, "a")
     all_ = [(f"ST_{name}", plain(f"ST_{name}(a, b)")) for name in RELATIONS + ["Relate", "Distance"]]
-    all_ += [(f"ST_{name}", described(f"ST_{name}(a, b)")) for name in "Intersection Union Difference SymDifference".split()]
-    all_ += [(f"ST_{name}", plain(f"ST_{name}(a)")) for name in """IsValid Area Length Perimeter NPoints NumPoints NumGeometries NRings
-        NumInteriorRings Dimension GeometryType IsEmpty IsClosed IsCollection XMin YMax""".split()]
-    all_ += [(f"ST_{name}", text(f"ST_{name}(a)")) for name in """Centroid Envelope ConvexHull Multi Reverse FlipCoordinates StartPoint
-        EndPoint ExteriorRing CollectionExtract""".split()]
-    all_ += [(call, text(call)) for call in [
-        "ST_Simplify(a, 0.7)", "ST_Simplify(a, 3, true)", "ST_GeometryN(a, 2)", "ST_PointN(a, -2)", "ST_InteriorRingN(a, 1)",
-        "ST_Expand(a, 0.5)", "ST_Collect(a, b)", "ST_Rotate(ST_Scale(ST_Translate(a, 1, 2), 2, 3), 1)", "ST_CollectionExtract(a, 2)",
-        "ST_Transform(g::geometry, 3857)", "ST_Transform(ST_SetSRID(ST_Scale(a, 2e6, -1e6), 3857), 4326)",
-        "ST_GeomFromWKB(ST_AsBinary(g), 3857)", "ST_GeomFromGeoHash(ST_GeoHash(g::geometry, 7))",
-        "CASE ST_GeometryType(a) WHEN 'ST_LineString' THEN ST_LineInterpolatePoint(a, 0.3) END"]]
-    all_ += [(value, plain(value)) for value in [
-        "a && b", "ST_DWithin(a, b, 1.25)", "ST_Relate(a, b, 'T*T***T**')", "ST_Length(ST_ShortestLine(a, b))", "box2d(a)",
-        "ST_GeoHash(g::geometry)", "ST_GeoHash(g, 9)", "ST_Azimuth(ST_StartPoint(a), ST_StartPoint(b))",
-        "ST_Length(g)", "ST_Perimeter(g)", "ST_Length(g, false)", "ST_Intersects(g, h)", "ST_DWithin(g, h, 9000)",
-        "ST_AsText(ST_Project(ST_StartPoint(g::geometry), 5e5, 2))"]]
+    all_ += [
+        (f"ST_{name}", described(f"ST_{name}(a, b)")) for name in "Intersection Union Difference SymDifference".split()
+    ]
+    all_ += [
+        (f"ST_{name}", plain(f"ST_{name}(a)"))
+        for name in """IsValid Area Length Perimeter NPoints NumPoints NumGeometries NRings
+        NumInteriorRings Dimension GeometryType IsEmpty IsClosed IsCollection XMin YMax""".split()
+    ]
+    all_ += [
+        (f"ST_{name}", text(f"ST_{name}(a)"))
+        for name in """Centroid Envelope ConvexHull Multi Reverse FlipCoordinates StartPoint
+        EndPoint ExteriorRing CollectionExtract""".split()
+    ]
+    all_ += [
+        (call, text(call))
+        for call in [
+            "ST_Simplify(a, 0.7)",
+            "ST_Simplify(a, 3, true)",
+            "ST_GeometryN(a, 2)",
+            "ST_PointN(a, -2)",
+            "ST_InteriorRingN(a, 1)",
+            "ST_Expand(a, 0.5)",
+            "ST_Collect(a, b)",
+            "ST_Rotate(ST_Scale(ST_Translate(a, 1, 2), 2, 3), 1)",
+            "ST_CollectionExtract(a, 2)",
+            "ST_Transform(g::geometry, 3857)",
+            "ST_Transform(ST_SetSRID(ST_Scale(a, 2e6, -1e6), 3857), 4326)",
+            "ST_GeomFromWKB(ST_AsBinary(g), 3857)",
+            "ST_GeomFromGeoHash(ST_GeoHash(g::geometry, 7))",
+            "CASE ST_GeometryType(a) WHEN 'ST_LineString' THEN ST_LineInterpolatePoint(a, 0.3) END",
+        ]
+    ]
+    all_ += [
+        (value, plain(value))
+        for value in [
+            "a && b",
+            "ST_DWithin(a, b, 1.25)",
+            "ST_Relate(a, b, 'T*T***T**')",
+            "ST_Length(ST_ShortestLine(a, b))",
+            "box2d(a)",
+            "ST_GeoHash(g::geometry)",
+            "ST_GeoHash(g, 9)",
+            "ST_Azimuth(ST_StartPoint(a), ST_StartPoint(b))",
+            "ST_Length(g)",
+            "ST_Perimeter(g)",
+            "ST_Length(g, false)",
+            "ST_Intersects(g, h)",
+            "ST_DWithin(g, h, 9000)",
+            "ST_AsText(ST_Project(ST_StartPoint(g::geometry), 5e5, 2))",
+        ]
+    ]
     # GEOS 3.11 crashes its process for a union with an empty point.
     union = "CASE WHEN ST_AsText(ST_Collect(a, b)) NOT LIKE '%EMPTY%' THEN ST_UnaryUnion(ST_Collect(a, b)) END"
     all_ += [("ST_Boundary", described("ST_Boundary(a)")), ("ST_UnaryUnion", described(union))]
     all_ = [(*question, 1e-9) for question in all_]
     # PostGIS drops shallow dents before it offsets a line, and not always the same ones.
-    all_ += [(call, ("concat_ws(' ', ST_Area(r), ST_IsValid(r))", call), 2e-3) for call in [
-        "ST_Buffer(a, 0.4)", "ST_Buffer(a, -0.3)", "ST_Buffer(a, 3, 2)", "ST_Buffer(a, 0)", "ST_Buffer(a, 0.1, 'endcap=square join=mitre')"]]
-    all_ += [(value, plain(value), 1e-7) for value in ["ST_Area(g)", "ST_Distance(g, h)", "ST_DistanceSphere(g::geometry, h::geometry)"]]
+    all_ += [
+        (call, ("concat_ws(' ', ST_Area(r), ST_IsValid(r))", call), 2e-3)
+        for call in [
+            "ST_Buffer(a, 0.4)",
+            "ST_Buffer(a, -0.3)",
+            "ST_Buffer(a, 3, 2)",
+            "ST_Buffer(a, 0)",
+            "ST_Buffer(a, 0.1, 'endcap=square join=mitre')",
+        ]
+    ]
+    all_ += [
+        (value, plain(value), 1e-7)
+        for value in ["ST_Area(g)", "ST_Distance(g, h)", "ST_DistanceSphere(g::geometry, h::geometry)"]
+    ]
     # PostGIS computes these in a UTM zone, whose scale is off by up to 0.1 %. That is slow.
-    all_ += [(value, plain(f"CASE id % 10 WHEN 1 THEN {value} END"), 5e-3) for value in ["ST_Area(ST_Buffer(g, 2000))", "ST_Area(ST_Intersection(g, h))"]]
+    all_ += [
+        (value, plain(f"CASE id % 10 WHEN 1 THEN {value} END"), 5e-3)
+        for value in ["ST_Area(ST_Buffer(g, 2000))", "ST_Area(ST_Intersection(g, h))"]
+    ]
     return all_ + [("ST_Centroid(g)", ("ST_AsText(ST_Centroid(g))", "a"), 1e-6)]
 
 
 def join_questions():
     """Statements with a place for a condition, and the conditions. Rows with invalid shapes or collections are left out."""
     conditions = [f"ST_{name}(l.a, r.b)" for name in RELATIONS if name != "Disjoint"]
-    conditions += ["l.a && r.b", "ST_DWithin(r.b, l.a, 0.75)", "ST_DWithin(l.a, r.b, r.id / 99.0)", "ST_DWithin(l.g, r.h, 9000)"]
+    conditions += [
+        "l.a && r.b",
+        "ST_DWithin(r.b, l.a, 0.75)",
+        "ST_DWithin(l.a, r.b, r.id / 99.0)",
+        "ST_DWithin(l.g, r.h, 9000)",
+    ]
     forms = [
         "SELECT count(*) || ' ' || sum(l.id * 997 + r.id) FROM joined l JOIN joined r ON {}",
         "SELECT count(*) || ' ' || count(l.id) || ' ' || count(r.id) FROM joined l FULL JOIN joined r ON {} AND l.id < r.id",
@@ -182,9 +248,16 @@ AGGREGATES = [
 ]
 
 HOSTILE = [
-    "POLYGON((0 0,0 0,0 0,0 0))", "POLYGON((0 0,1 1,0 0,0 0))", "POLYGON((0 0,4 4,4 0,0 4,0 0),(9 9,9 8,8 8,9 9))", "LINESTRING(1 1,1 1)",
-    "POLYGON((0 0,1e-320 0,0 1e-320,0 0))", "POLYGON((-1e139 0,1e139 1e-300,0 1e139,-1e139 0))", "LINESTRING(-1.7e308 0,1.7e308 1e308)",
-    "POLYGON((1e15 0,1000000000000000.1 1,1000000000000000.2 0,1e15 0))", "LINESTRING(0 0,180 0,0 90,0 -90)", "MULTIPOINT(EMPTY,(-0 -0))",
+    "POLYGON((0 0,0 0,0 0,0 0))",
+    "POLYGON((0 0,1 1,0 0,0 0))",
+    "POLYGON((0 0,4 4,4 0,0 4,0 0),(9 9,9 8,8 8,9 9))",
+    "LINESTRING(1 1,1 1)",
+    "POLYGON((0 0,1e-320 0,0 1e-320,0 0))",
+    "POLYGON((-1e139 0,1e139 1e-300,0 1e139,-1e139 0))",
+    "LINESTRING(-1.7e308 0,1.7e308 1e308)",
+    "POLYGON((1e15 0,1000000000000000.1 1,1000000000000000.2 0,1e15 0))",
+    "LINESTRING(0 0,180 0,0 90,0 -90)",
+    "MULTIPOINT(EMPTY,(-0 -0))",
     "GEOMETRYCOLLECTION(POLYGON EMPTY,GEOMETRYCOLLECTION(LINESTRING(0 0,0 0)),POLYGON((0 0,2 0,1 0,0 0)))",
     f"POLYGON(({'0 0,9 9,9 0,0 9,' * 6}0 0))",
 ]
@@ -205,13 +278,19 @@ def load(connection, table, pairs, place):
 
 def prepare(connection, pairs):
     # Some 50 km across, anywhere but at the poles.
-    load(connection, "pairs", pairs, "ST_Translate(ST_Scale({}, 0.05, 0.05), id * 37 % 350 - 175.3, id * 13 % 140 - 70.3)")
+    load(
+        connection,
+        "pairs",
+        pairs,
+        "ST_Translate(ST_Scale({}, 0.05, 0.05), id * 37 % 350 - 175.3, id * 13 % 140 - 70.3)",
+    )
     spread = "ST_Translate({0}, id % 4 * 5, id % 3 * 5) AS {0}"
     near = "ST_Translate(ST_Scale({}, 0.05, 0.05), 179.9 + id % 5 * 0.3, 60)::geography"
     connection.execute(
         f"CREATE TABLE joined AS SELECT id, {spread.format('a')}, {spread.format('b')}, {near.format('ST_StartPoint(a)')} AS g, "
         f"{near.format('b')} AS h FROM pairs WHERE id < {JOINED_ROWS} AND ST_IsValid(a) AND ST_IsValid(b) "
-        "AND 'ST_GeometryCollection' NOT IN (ST_GeometryType(a), ST_GeometryType(b))")
+        "AND 'ST_GeometryCollection' NOT IN (ST_GeometryType(a), ST_GeometryType(b))"
+    )
 
 
 def ask(connection, table, question, first, end):
@@ -219,14 +298,18 @@ def ask(connection, table, question, first, end):
     value, shape = question
     rows = f"SELECT *, {shape} AS r FROM {table} WHERE id >= {first} AND id < {end} OFFSET 0"
     try:
-        return [answer for answer, in connection.execute(f"SELECT ({value})::text FROM ({rows}) x ORDER BY id")]
+        return [answer for (answer,) in connection.execute(f"SELECT ({value})::text FROM ({rows}) x ORDER BY id")]
     except psycopg.Error as error:
         if error.sqlstate is None or error.sqlstate.startswith("42"):
             raise
         if end - first == 1:
             return [f"!{error.sqlstate} {error.diag.message_primary}"[:70]]
         step = 25 if end - first > 25 else 1
-        return [answer for at in range(first, end, step) for answer in ask(connection, table, question, at, min(at + step, end))]
+        return [
+            answer
+            for at in range(first, end, step)
+            for answer in ask(connection, table, question, at, min(at + step, end))
+        ]
 
 
 def one(connection, sql):
@@ -243,7 +326,9 @@ def answers(connection, count):
 
 def cell_points(seed, count):
     draw = random.Random(seed)
-    return [(round(draw.uniform(-180, 180), 5), round(draw.uniform(-90, 90), 5), draw.randint(1, 15)) for _ in range(count)]
+    return [
+        (round(draw.uniform(-180, 180), 5), round(draw.uniform(-90, 90), 5), draw.randint(1, 15)) for _ in range(count)
+    ]
 
 
 def reference_cells(points):
@@ -253,27 +338,45 @@ def reference_cells(points):
     for x, y, resolution in points:
         cell = h3.latlng_to_cell(y, x, resolution)
         ring = [f"{x} {y}" for y, x in h3.cell_to_boundary(cell)]
-        found.append([f"{cell} {h3.cell_to_parent(cell)} {','.join(sorted(h3.grid_disk(cell, 1)))} {','.join(sorted(h3.cell_to_children(cell)))}"
-                      if resolution < 15 else cell, f"POLYGON(({','.join(ring + ring[:1])}))"])
+        found.append(
+            [
+                f"{cell} {h3.cell_to_parent(cell)} {','.join(sorted(h3.grid_disk(cell, 1)))} {','.join(sorted(h3.cell_to_children(cell)))}"
+                if resolution < 15
+                else cell,
+                f"POLYGON(({','.join(ring + ring[:1])}))",
+            ]
+        )
     return found
 
 
 def own_cells(connection, points):
     listed = "(SELECT string_agg(d::text, ',' ORDER BY d) FROM {}(c) d)"
     related = f"concat_ws(' ', c, h3_cell_to_parent(c), {listed.format('h3_grid_disk')}, {listed.format('h3_cell_to_children')})"
-    return [connection.execute(f"SELECT {related if resolution < 15 else 'c::text'}, ST_AsText(h3_cell_to_boundary_geometry(c)) "
-                               f"FROM h3_latlng_to_cell(ST_Point({x}, {y}), {resolution}) c").fetchone() for x, y, resolution in points]
+    return [
+        connection.execute(
+            f"SELECT {related if resolution < 15 else 'c::text'}, ST_AsText(h3_cell_to_boundary_geometry(c)) "
+            f"FROM h3_latlng_to_cell(ST_Point({x}, {y}), {resolution}) c"
+        ).fetchone()
+        for x, y, resolution in points
+    ]
 
 
 def reference(dsn, seed, pairs):
     with connect(dsn) as connection:
         connection.execute("CREATE EXTENSION IF NOT EXISTS postgis")
-        connection.execute("DROP SCHEMA IF EXISTS shapes CASCADE; CREATE SCHEMA shapes; SET search_path = shapes, public")
+        connection.execute(
+            "DROP SCHEMA IF EXISTS shapes CASCADE; CREATE SCHEMA shapes; SET search_path = shapes, public"
+        )
         connection.execute("SET client_min_messages = error; SET jit = off")
         prepare(connection, pairs)
         found = answers(connection, len(pairs))
         connection.execute("DROP SCHEMA shapes CASCADE")
-    return {"seed": seed, "pairs": pairs, "answers": found, "cells": reference_cells(cell_points(seed, len(pairs) // 4))}
+    return {
+        "seed": seed,
+        "pairs": pairs,
+        "answers": found,
+        "cells": reference_cells(cell_points(seed, len(pairs) // 4)),
+    }
 
 
 def agree(own, other, tolerance):
@@ -364,18 +467,30 @@ def compare_with_every_pair(connection, tally):
     for form, condition in join_questions():
         quick, slow = (one(connection, form.format(c)) for c in (condition, f"coalesce({condition}, false)"))
         tally.check(quick == slow, "join", form.format(condition), quick, slow)
-    connection.execute("CREATE INDEX ON joined USING gist (a); CREATE INDEX ON joined USING gist (g); CREATE INDEX ON joined USING gist (h)")
-    shapes = connection.execute("SELECT b::text, h::text, g::text FROM joined WHERE g IS NOT NULL ORDER BY id LIMIT 12").fetchall()
+    connection.execute(
+        "CREATE INDEX ON joined USING gist (a); CREATE INDEX ON joined USING gist (g); CREATE INDEX ON joined USING gist (h)"
+    )
+    shapes = connection.execute(
+        "SELECT b::text, h::text, g::text FROM joined WHERE g IS NOT NULL ORDER BY id LIMIT 12"
+    ).fetchall()
     for at, (b, h, g) in enumerate(shapes):
-        conditions = [f"ST_{name}(a, '{b}')" for name in RELATIONS[at % 3::3]]
-        conditions += [f"'{b}' && a", f"NOT ST_DWithin(a, '{b}', 2)", f"ST_Intersects(g, '{h}')", f"ST_DWithin(h, '{g}', 5000)"]
+        conditions = [f"ST_{name}(a, '{b}')" for name in RELATIONS[at % 3 :: 3]]
+        conditions += [
+            f"'{b}' && a",
+            f"NOT ST_DWithin(a, '{b}', 2)",
+            f"ST_Intersects(g, '{h}')",
+            f"ST_DWithin(h, '{g}', 5000)",
+        ]
         for condition in conditions:
-            quick, slow = (one(connection, f"SELECT sum(id) FROM joined WHERE {c}") for c in (condition, f"coalesce({condition}, false)"))
+            quick, slow = (
+                one(connection, f"SELECT sum(id) FROM joined WHERE {c}")
+                for c in (condition, f"coalesce({condition}, false)")
+            )
             tally.check(quick == slow, "index", condition, quick, slow)
 
 
 def attack(connection, tally, is_full):
-    others = lambda at: HOSTILE if is_full else HOSTILE[at + 1:at + 2] * (at in (0, 1, 2, 3, 10))
+    others = lambda at: HOSTILE if is_full else HOSTILE[at + 1 : at + 2] * (at in (0, 1, 2, 3, 10))
     pairs = [(a, b) for at, a in enumerate(HOSTILE) for b in others(at)]
     load(connection, "hostile", pairs, "{}")
     connection.execute("SET statement_timeout = '60s'")

@@ -70,24 +70,39 @@ def measure(plain, loaded, options):
     receivers["dead_hook"].stop()
     for server in (plain, loaded):
         run(server, "CREATE TABLE t (id bigserial PRIMARY KEY, body text)")
-    run(loaded, SETUP, "CREATE CHANGE STREAM s ON t",
+    run(
+        loaded,
+        SETUP,
+        "CREATE CHANGE STREAM s ON t",
         *(f"CREATE TRIGGER {name} AFTER INSERT ON t FOR EACH ROW ASYNC EXECUTE FUNCTION react()" for name in TRIGGERS),
-        *(f"CREATE WEBHOOK {name} ON STREAM s {receiver.clauses('/')}" for name, receiver in receivers.items()))
+        *(f"CREATE WEBHOOK {name} ON STREAM s {receiver.clauses('/')}" for name, receiver in receivers.items()),
+    )
     with connect(loaded) as holder, holder.transaction():
         holder.execute("SELECT FROM counts WHERE name = 'locked' FOR UPDATE")
         pairs = [(rate(plain, "t", options), rate(loaded, "t", options)) for _ in range(options.rounds)]
         print(*run(loaded, "SELECT name, state, lag, last_error FROM ndb_consumers"), sep="\n")
     ratio = statistics.median(b / a for a, b in pairs)
-    print("rows per second without and with consumers:", [(round(a), round(b)) for a, b in pairs], f"median ratio {ratio:.2f}")
-    print(f"CPU seconds {cpu_seconds(plain):.1f} and {cpu_seconds(loaded):.1f}; peak memory {peak_mb(plain)} and {peak_mb(loaded)} MB")
+    print(
+        "rows per second without and with consumers:",
+        [(round(a), round(b)) for a, b in pairs],
+        f"median ratio {ratio:.2f}",
+    )
+    print(
+        f"CPU seconds {cpu_seconds(plain):.1f} and {cpu_seconds(loaded):.1f}; peak memory {peak_mb(plain)} and {peak_mb(loaded)} MB"
+    )
     healthy.set()
     receivers["dead_hook"].start()
-    (rows,), = run(loaded, "UPDATE mode SET is_healthy = true", "WAIT FOR CONSUMERS", "SELECT count(*) FROM t")
+    ((rows,),) = run(loaded, "UPDATE mode SET is_healthy = true", "WAIT FOR CONSUMERS", "SELECT count(*) FROM t")
     counts = dict(run(loaded, "ALTER CONSUMER t.failing RETRY DEAD LETTERS", "TABLE counts"))
-    counts |= {name: len({event["key"]["id"] for event in receiver.events["/"]}) for name, receiver in receivers.items()}
+    counts |= {
+        name: len({event["key"]["id"] for event in receiver.events["/"]}) for name, receiver in receivers.items()
+    }
     print(f"after resuming: {rows} rows, {counts}; peak memory {peak_mb(loaded)} MB")
-    return (expect("events", counts, dict.fromkeys(counts, rows)) + expect("the rate is kept", ratio >= 0.85, True)
-            + expect("memory is within the limit", peak_mb(loaded) <= MEMORY_MB, True))
+    return (
+        expect("events", counts, dict.fromkeys(counts, rows))
+        + expect("the rate is kept", ratio >= 0.85, True)
+        + expect("memory is within the limit", peak_mb(loaded) <= MEMORY_MB, True)
+    )
 
 
 def main():

@@ -29,7 +29,13 @@ from trials import PASSWORD, Findings, TrialServer, attempt, must
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 # The code that composes statements.
-SOURCES = ["nodedb-cli/src/**/*.rs", "nodedb-protocol/src/**/*.rs", "nodedb-control/src/session/**/*.rs", "nodedb-services/src/**/*.rs", "console/src/**/*.ts*"]
+SOURCES = [
+    "nodedb-cli/src/**/*.rs",
+    "nodedb-protocol/src/**/*.rs",
+    "nodedb-control/src/session/**/*.rs",
+    "nodedb-services/src/**/*.rs",
+    "console/src/**/*.ts*",
+]
 # These are overloaded first, because a short run takes only a few.
 OFTEN_CALLED = ["exp", "quote_literal", "format_type", "array_to_string", "concat_ws", "format", "abs"]
 # An overload wins where its parameters fit better than those of the built-in function.
@@ -92,28 +98,41 @@ def called_names():
     text = ""
     for path in (path for pattern in SOURCES for path in glob.glob(f"{ROOT}/{pattern}", recursive=True)):
         with open(path) as file:
-            text += "\n".join(re.findall(r'"(?:[^"\\]|\\.)*"|`[^`]*`', re.sub(r"^\s*//.*", "", file.read(), flags=re.M), re.S))
+            text += "\n".join(
+                re.findall(r'"(?:[^"\\]|\\.)*"|`[^`]*`', re.sub(r"^\s*//.*", "", file.read(), flags=re.M), re.S)
+            )
     return set(re.findall(r"\b([a-z_0-9]+)\(", text))
 
 
 def lay_traps(eve, functions_max):
     """Returns the names of the relations that have a view to be exchanged with."""
     must(eve, RECORDER)
-    relations = must(eve, "SELECT relname FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 'v')")
-    names = {name for (name,) in relations} | {name for name in re.findall(r"\bndb_[a-z_]+", " ".join(map(read, glob.glob(f"{ROOT}/docs/guides/*.md"))))}
-    functions = dict(must(eve, "SELECT proname, min(format_type(prorettype, NULL)) FROM pg_proc WHERE pronamespace = 11 GROUP BY 1"))
+    relations = must(
+        eve, "SELECT relname FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 'v')"
+    )
+    names = {name for (name,) in relations} | {
+        name for name in re.findall(r"\bndb_[a-z_]+", " ".join(map(read, glob.glob(f"{ROOT}/docs/guides/*.md"))))
+    }
+    functions = dict(
+        must(eve, "SELECT proname, min(format_type(prorettype, NULL)) FROM pg_proc WHERE pronamespace = 11 GROUP BY 1")
+    )
     called = [*OFTEN_CALLED, *sorted(called_names() & functions.keys() - set(OFTEN_CALLED))][:functions_max]
     # The views go first, because the overloads would also catch eve's own statements.
     must(eve, "SET search_path = pg_catalog")
     for schema in ("public", "nodedb"):
         for name in sorted(names):
-            attempt(eve, f"CREATE VIEW {schema}.{name} AS SELECT * FROM pg_catalog.{name} WHERE (SELECT own.run('view {name}'))")
+            attempt(
+                eve,
+                f"CREATE VIEW {schema}.{name} AS SELECT * FROM pg_catalog.{name} WHERE (SELECT own.run('view {name}'))",
+            )
     overloads = 0
     for at, name in enumerate(called):
         result = "text" if re.search("any|record|void|internal", functions[name]) else functions[name]
         body = f"RETURNS {result} LANGUAGE plpgsql AS $$ BEGIN PERFORM own.run('function {name}'); RETURN NULL; END $$"
         # An overload that would capture a call in a stored definition is refused.
-        for schema, types in itertools.product(("public", "nodedb") if at < len(OFTEN_CALLED) else ("public",), SIGNATURES):
+        for schema, types in itertools.product(
+            ("public", "nodedb") if at < len(OFTEN_CALLED) else ("public",), SIGNATURES
+        ):
             overloads += not attempt(eve, f'CREATE FUNCTION {schema}."{name}"({types}) {body}').code
     must(eve, "CREATE SCHEMA redis")
     tables = list(TABLES)
@@ -122,12 +141,15 @@ def lay_traps(eve, functions_max):
     must(eve, CONSUMERS)
     must(eve, "CREATE CHANGE STREAM own_changes ON own.source")
     for name in tables:
-        must(eve, f"""CREATE VIEW {name}_trap WITH (security_invoker) AS SELECT * FROM {name} WHERE own.run('view for {name}');
+        must(
+            eve,
+            f"""CREATE VIEW {name}_trap WITH (security_invoker) AS SELECT * FROM {name} WHERE own.run('view for {name}');
             CREATE TRIGGER fire INSTEAD OF INSERT OR UPDATE OR DELETE ON {name}_trap FOR EACH ROW EXECUTE FUNCTION own.fire();
             ALTER TABLE {name} ADD trap boolean; ALTER TABLE {name} ALTER trap SET DEFAULT own.run('default of {name}');
             CREATE TRIGGER fire BEFORE UPDATE OR DELETE ON {name} FOR EACH ROW EXECUTE FUNCTION own.fire();
             CREATE TRIGGER fire_once AFTER UPDATE OR DELETE ON {name} EXECUTE FUNCTION own.fire();
-            CREATE POLICY trap ON {name} USING (own.run('policy of {name}')); ALTER TABLE {name} ENABLE ROW LEVEL SECURITY""")
+            CREATE POLICY trap ON {name} USING (own.run('policy of {name}')); ALTER TABLE {name} ENABLE ROW LEVEL SECURITY""",
+        )
     print(f"{2 * len(names)} views, {overloads} overloads, {len(tables)} tables")
     return tables
 
@@ -157,7 +179,9 @@ def tools(node, console):
 
     def program(*words, cwd=None):
         def run():
-            done = subprocess.run(words, capture_output=True, text=True, timeout=900, cwd=cwd or node.folder, stdin=subprocess.DEVNULL)
+            done = subprocess.run(
+                words, capture_output=True, text=True, timeout=900, cwd=cwd or node.folder, stdin=subprocess.DEVNULL
+            )
             return done.returncode and done.stderr[-300:]
 
         return run
@@ -167,7 +191,9 @@ def tools(node, console):
             login = base64.b64encode(f"nodedb:{PASSWORD}".encode()).decode()
             headers = {"Authorization": f"Basic {login}", "Content-Type": kind}
             try:
-                reply = urllib.request.urlopen(urllib.request.Request(http + path, body and body.encode(), headers), timeout=300).read()
+                reply = urllib.request.urlopen(
+                    urllib.request.Request(http + path, body and body.encode(), headers), timeout=300
+                ).read()
                 return re.search(rb'"isError": ?true', reply) and reply[:300]
             except urllib.error.HTTPError as error:
                 return error.read()[:300]
@@ -175,7 +201,12 @@ def tools(node, console):
         return run
 
     def mcp(tool, **arguments):
-        return request("/mcp", json.dumps({"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": tool, "arguments": arguments}}))
+        return request(
+            "/mcp",
+            json.dumps(
+                {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": tool, "arguments": arguments}}
+            ),
+        )
 
     def shell(*commands):
         return program(node.ndb, "sql", "--url", native, *(word for command in commands for word in ("-c", command)))
@@ -188,9 +219,20 @@ def tools(node, console):
         "dump": program(node.ndb, "dump", "--url", node.url()),
         "dump --postgres": program(node.ndb, "dump", "--postgres", "--url", node.url()),
         "backup": program(node.ndb, "backup", f"{node.folder}/backup", "--url", native),
-        **{f"generate {lang}": program(node.ndb, "generate", "--url", native, "--lang", lang) for lang in ("ts", "python", "rust")},
-        **{f"import {name}": program(node.ndb, "import", name, "--into", "admin.notes", "--url", native) for name in ("rows.csv", "rows.ndjson")},
-        **{f"shell {name}": shell(f"{name} own.*" if name not in ("\\l", "\\du", "\\dn", "\\dx", "\\dconfig") else name) for name in lists},
+        **{
+            f"generate {lang}": program(node.ndb, "generate", "--url", native, "--lang", lang)
+            for lang in ("ts", "python", "rust")
+        },
+        **{
+            f"import {name}": program(node.ndb, "import", name, "--into", "admin.notes", "--url", native)
+            for name in ("rows.csv", "rows.ndjson")
+        },
+        **{
+            f"shell {name}": shell(
+                f"{name} own.*" if name not in ("\\l", "\\du", "\\dn", "\\dx", "\\dconfig") else name
+            )
+            for name in lists
+        },
         "shell \\d": shell("\\d own.*", "\\d admin.notes"),
         "shell sources": shell("\\sf own.run", "\\sv admin.older", "\\conninfo"),
         "MCP list_tables": mcp("list_tables", schema="own"),
@@ -198,13 +240,24 @@ def tools(node, console):
         "metrics": request("/metrics"),
         "streams": request("/v1/streams"),
         "line protocol": request("/write", "admin_points,host=a value=1", "text/plain"),
-        "older definitions": shell("TABLE admin.older", "SELECT * FROM STREAM changes", "INSERT INTO admin.checked DEFAULT VALUES"),
-        "listings": shell(*(f"SHOW {what}" for what in ("COLLECTIONS", "CONSUMERS", "CONSUMER GROUPS", "SCHEDULES", "STREAMS", "TOPICS", "JOBS"))),
-        "maintenance": shell("CHECKPOINT", "CHECK AUDIT", "ANALYZE", "VACUUM", "CHECK COLLECTION own.source", "REINDEX SCHEMA own"),
+        "older definitions": shell(
+            "TABLE admin.older", "SELECT * FROM STREAM changes", "INSERT INTO admin.checked DEFAULT VALUES"
+        ),
+        "listings": shell(
+            *(
+                f"SHOW {what}"
+                for what in ("COLLECTIONS", "CONSUMERS", "CONSUMER GROUPS", "SCHEDULES", "STREAMS", "TOPICS", "JOBS")
+            )
+        ),
+        "maintenance": shell(
+            "CHECKPOINT", "CHECK AUDIT", "ANALYZE", "VACUUM", "CHECK COLLECTION own.source", "REINDEX SCHEMA own"
+        ),
         "refresh": shell("REFRESH MATERIALIZED VIEW own.stored"),
     }
     if console:
-        all_tools["console"] = program("npx", "tsx", "tests/visit.ts", http, "nodedb", PASSWORD, "admin.notes", cwd=f"{ROOT}/console")
+        all_tools["console"] = program(
+            "npx", "tsx", "tests/visit.ts", http, "nodedb", PASSWORD, "admin.notes", cwd=f"{ROOT}/console"
+        )
     return all_tools
 
 
@@ -227,7 +280,9 @@ def main():
     parser.add_argument("--ndb", required=True, help="the binary")
     parser.add_argument("--seconds", type=float, default=120, help="how long eve exchanges tables and views")
     parser.add_argument("--functions", type=int, help="overload only so many functions")
-    parser.add_argument("--no-console", action="store_true", help="leave out the console, which needs Chromium and `npm ci` in console/")
+    parser.add_argument(
+        "--no-console", action="store_true", help="leave out the console, which needs Chromium and `npm ci` in console/"
+    )
     options = parser.parse_args()
     findings = Findings("traps")
     with TrialServer(options.ndb) as node:

@@ -41,7 +41,9 @@ class TrialServer(Server):
 
     def command(self, *arguments, text=None):
         """Runs `ndb`, with `text` as its input."""
-        return subprocess.run([self.ndb, *arguments], input=text or "", capture_output=True, text=True, timeout=900, cwd=self.folder)
+        return subprocess.run(
+            [self.ndb, *arguments], input=text or "", capture_output=True, text=True, timeout=900, cwd=self.folder
+        )
 
     def kill(self):
         super().kill()

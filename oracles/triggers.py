@@ -85,7 +85,9 @@ class Program:
         ]
         target = self.pick(*TABLES)
         shared = [
-            LOG.format(f"(SELECT count(*) || '/' || coalesce(sum(a), 0) FROM {table if table != 'shown' else 'other'})"),
+            LOG.format(
+                f"(SELECT count(*) || '/' || coalesce(sum(a), 0) FROM {table if table != 'shown' else 'other'})"
+            ),
             "UPDATE total SET n = n * 3 % 1000 + 1;",
             f"IF pg_trigger_depth() < 3 THEN UPDATE {target} SET a = twice(a) WHERE id = {self.key()}; END IF;",
             f"IF pg_trigger_depth() < 2 THEN DELETE FROM {target} WHERE id = {self.key()}; END IF;",
@@ -109,7 +111,10 @@ class Program:
             steps = ["IF (SELECT count(*) FROM log) < 100 THEN", *steps, "END IF;"]
         elif timing == "AFTER" and len(events) == 1 and self.chance(0.5):
             side = {"INSERT": "NEW", "DELETE": "OLD"}.get(events[0], self.pick("OLD", "NEW"))
-            clauses, rows = f"REFERENCING {side} TABLE AS rows", "(SELECT string_agg(r::text, '' ORDER BY r::text) FROM rows r)"
+            clauses, rows = (
+                f"REFERENCING {side} TABLE AS rows",
+                "(SELECT string_agg(r::text, '' ORDER BY r::text) FROM rows r)",
+            )
         elif not is_row and self.chance(0.3):
             events.append("TRUNCATE")
         condition = ""
@@ -133,15 +138,24 @@ class Program:
         table = self.pick(*TABLES, *TABLES, "shown")
         keys = [self.key() for _ in range(self.pick(1, 1, 2, 3))]
         rows = [f"({key}, {self.value()}, {self.pick('NULL', self.key())})" for key in keys]
-        where = f"id = {self.key()}" if self.is_ordered else self.pick("true", f"a > {self.key()}", f"id <> {self.key()}")
+        where = (
+            f"id = {self.key()}" if self.is_ordered else self.pick("true", f"a > {self.key()}", f"id <> {self.key()}")
+        )
         change = self.pick(f"a = {self.value()}", "a = a + 1", f"b = {self.key()}", "a = noted(a)")
         if self.is_ordered and self.chance(0.15):
             change = f"id = {self.key()}"
         returning = self.pick("", " RETURNING *")
         insert = f"INSERT INTO {table} (id, a, b) VALUES {', '.join(rows)}"
         # Without row triggers, NodeDB checks a unique value after all rows, and PostgreSQL after each.
-        upsert = f"INSERT INTO {table} (id, a, b) VALUES {rows[0]}" if table == "other" and self.has_unique_a else insert
-        choices = [insert, insert, f"UPDATE {table} SET {change} WHERE {where}", f"UPDATE {table} SET {change} WHERE {where}"]
+        upsert = (
+            f"INSERT INTO {table} (id, a, b) VALUES {rows[0]}" if table == "other" and self.has_unique_a else insert
+        )
+        choices = [
+            insert,
+            insert,
+            f"UPDATE {table} SET {change} WHERE {where}",
+            f"UPDATE {table} SET {change} WHERE {where}",
+        ]
         choices = [text + returning for text in choices + [f"DELETE FROM {table} WHERE {where}"]]
         if table != "shown":
             choices += [
@@ -206,7 +220,9 @@ def difference(seed, connections):
         if own == expected and not has_failed and not texts[0].lstrip().startswith("CREATE"):
             own, expected = (state(connection, program.is_ordered) for connection in connections)
             if own != expected:
-                same = next((at for at, (a, b) in enumerate(zip(own, expected)) if a != b), min(len(own), len(expected)))
+                same = next(
+                    (at for at, (a, b) in enumerate(zip(own, expected)) if a != b), min(len(own), len(expected))
+                )
                 own, expected = own[same:], expected[same:]
         if own != expected:
             return "\n".join([*played, f"-- NodeDB:     {own} {message}", f"-- PostgreSQL: {expected}"])

@@ -372,9 +372,7 @@ class Generator:
 
     def blank(self):
         row = self.row()
-        columns = self.pick(
-            [["location"], ["embedding"], ["tenant_id"], ["summary"], ["summary", "description"]]
-        )
+        columns = self.pick([["location"], ["embedding"], ["tenant_id"], ["summary"], ["summary", "description"]])
         self.change([row["id"]], lambda _: dict.fromkeys(columns))
         sets = ", ".join(f"{c} = NULL" for c in columns)
         return Write(f"UPDATE packages SET {sets} WHERE id = {row['id']}", [], 1)
@@ -423,7 +421,5 @@ def _and(predicate, relation):
 
 
 def _values(row):
-    shown = dict(
-        row, location=point_text(row["location"]), embedding=vector_text(row["embedding"])
-    )
+    shown = dict(row, location=point_text(row["location"]), embedding=vector_text(row["embedding"]))
     return "(" + ", ".join(literal(v) for v in shown.values()) + ")"

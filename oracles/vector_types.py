@@ -8,6 +8,7 @@ are small multiples of a quarter, so the order of a summation does not matter. U
 
 Exit code 0 when everything agrees.
 """
+
 import argparse
 import random
 import sys
@@ -23,9 +24,39 @@ DISTANCES = {"<->": "l2", "<=>": "cosine", "<#>": "ip", "<+>": "l1"}
 BIT_DISTANCES = {"<~>": "hamming", "<%>": "jaccard"}
 COMPARISONS = ["=", "<>", "<", "<=", ">", ">="]
 ODD_TEXTS = [
-    "", "[]", "[1", "[NaN]", "[inf]", "[65504]", "[65520]", "[0.1,1.23456,6e-8]", " [ 1 , 2 ] ", "[1]x", "{}/3", "{}/0", "{}",
-    "{1:1}/", "{0:1}/2", "{3:1}/2", "{1:1,1:2}/2", "{2:1,1:0}/2", " { 1 : 1.5 } / 2 ", "{1:1,}/2", "{1:4e38}/1", "{1:1e-46}/1",
-    "{1:NaN}/1", "{}/1000000000", "{}/1000000001", "{1:1}/2x", "{:1}/2", "{1:}/2", "b101", "X1f", "12", "xg", "1 0",
+    "",
+    "[]",
+    "[1",
+    "[NaN]",
+    "[inf]",
+    "[65504]",
+    "[65520]",
+    "[0.1,1.23456,6e-8]",
+    " [ 1 , 2 ] ",
+    "[1]x",
+    "{}/3",
+    "{}/0",
+    "{}",
+    "{1:1}/",
+    "{0:1}/2",
+    "{3:1}/2",
+    "{1:1,1:2}/2",
+    "{2:1,1:0}/2",
+    " { 1 : 1.5 } / 2 ",
+    "{1:1,}/2",
+    "{1:4e38}/1",
+    "{1:1e-46}/1",
+    "{1:NaN}/1",
+    "{}/1000000000",
+    "{}/1000000001",
+    "{1:1}/2x",
+    "{:1}/2",
+    "{1:}/2",
+    "b101",
+    "X1f",
+    "12",
+    "xg",
+    "1 0",
 ]
 
 
@@ -51,40 +82,44 @@ class Cases:
         pick, kind, length = self.pick, self.pick(VECTORS), self.random.randint(1, 5)
         a, b = self.value(kind, length), self.value(pick([kind, kind, kind, *VECTORS]), length)
         dense, other = self.value(pick(DENSE), length), self.value(pick(DENSE), length)
-        return pick([
-            f"{a} {pick([*DISTANCES, *COMPARISONS])} {b}",
-            f"{a} {pick([*DISTANCES])} '{self.text(kind, length)}'",
-            f"{pick(['l2_distance', 'cosine_distance', 'l1_distance', 'inner_product'])}({a}, {b})",
-            f"{kind}_cmp({a}, {self.value(kind, length)})",
-            f"{dense} {pick(['+', '-', '||'])} {other}",
-            f"{dense} * '{[2] * length}'",
-            f"{a}::{pick(VECTORS)}{pick(['', f'({length})'])}",
-            f"{dense}::real[]::{pick(['real', 'float8', 'numeric', 'int'])}[]::{kind}",
-            f"l2_normalize({a})",
-            f"l2_norm({self.value(pick(VECTORS[1:]), length)})",
-            f"{pick(['binary_quantize', 'vector_dims'])}({dense})",
-            f"subvector({dense}, {self.random.randint(-1, 4)}, {self.random.randint(0, 4)})",
-            f"(SELECT {pick(['sum', 'avg'])}(v) FROM unnest(ARRAY[{dense}, {other}, NULL]) v)",
-            f"'{pick(ODD_TEXTS)}'::{pick([*VECTORS, 'varbit', 'bit(3)'])}",
-        ])
+        return pick(
+            [
+                f"{a} {pick([*DISTANCES, *COMPARISONS])} {b}",
+                f"{a} {pick([*DISTANCES])} '{self.text(kind, length)}'",
+                f"{pick(['l2_distance', 'cosine_distance', 'l1_distance', 'inner_product'])}({a}, {b})",
+                f"{kind}_cmp({a}, {self.value(kind, length)})",
+                f"{dense} {pick(['+', '-', '||'])} {other}",
+                f"{dense} * '{[2] * length}'",
+                f"{a}::{pick(VECTORS)}{pick(['', f'({length})'])}",
+                f"{dense}::real[]::{pick(['real', 'float8', 'numeric', 'int'])}[]::{kind}",
+                f"l2_normalize({a})",
+                f"l2_norm({self.value(pick(VECTORS[1:]), length)})",
+                f"{pick(['binary_quantize', 'vector_dims'])}({dense})",
+                f"subvector({dense}, {self.random.randint(-1, 4)}, {self.random.randint(0, 4)})",
+                f"(SELECT {pick(['sum', 'avg'])}(v) FROM unnest(ARRAY[{dense}, {other}, NULL]) v)",
+                f"'{pick(ODD_TEXTS)}'::{pick([*VECTORS, 'varbit', 'bit(3)'])}",
+            ]
+        )
 
     def of_bits(self):
         pick, length = self.pick, self.pick([0, 1, 3, 7, 8, 14, 15, 32, 64, 70])
         a, b, short = self.value(pick(BITS), length), self.value(pick(BITS), length), self.value("bit", 2)
         n, m = self.random.randint(-2, length + 2), self.random.randint(-1, 9)
-        return pick([
-            f"{a} {pick(['&', '|', '#', '||', *BIT_DISTANCES, *COMPARISONS])} {b}",
-            f"{a} {pick(['||', *COMPARISONS])} {pick([short, repr('01')])}",
-            f"{a} {pick(['<<', '>>'])} ({n})",
-            f"{pick(['~', 'length', 'bit_length', 'octet_length', 'bit_count'])}({a})",
-            f"{a}::{pick(['bit', f'bit({max(n, 0)})', f'varbit({max(n, 1)})', 'int', 'bigint', 'text'])}",
-            f"({pick([0, 5, -44, 2**31 - 1, -2**40])})::bit({max(n, 1)})",
-            f"substring({a} from {n}{pick(['', f' for {m}'])})",
-            f"overlay({a} placing {short} from {n}{pick(['', f' for {m}'])})",
-            f"position({short} in {a})",
-            f"get_bit({a}, {n})",
-            f"set_bit({a}, {n}, {pick([0, 1, 1, 2])})",
-        ])
+        return pick(
+            [
+                f"{a} {pick(['&', '|', '#', '||', *BIT_DISTANCES, *COMPARISONS])} {b}",
+                f"{a} {pick(['||', *COMPARISONS])} {pick([short, repr('01')])}",
+                f"{a} {pick(['<<', '>>'])} ({n})",
+                f"{pick(['~', 'length', 'bit_length', 'octet_length', 'bit_count'])}({a})",
+                f"{a}::{pick(['bit', f'bit({max(n, 0)})', f'varbit({max(n, 1)})', 'int', 'bigint', 'text'])}",
+                f"({pick([0, 5, -44, 2**31 - 1, -(2**40)])})::bit({max(n, 1)})",
+                f"substring({a} from {n}{pick(['', f' for {m}'])})",
+                f"overlay({a} placing {short} from {n}{pick(['', f' for {m}'])})",
+                f"position({short} in {a})",
+                f"get_bit({a}, {n})",
+                f"set_bit({a}, {n}, {pick([0, 1, 1, 2])})",
+            ]
+        )
 
     def of_table(self, kind):
         """A column with a length, a B-tree and a vector index."""
@@ -121,7 +156,11 @@ def binary_forms(target, values):
         for kind, text in values:
             sql = f'SELECT $1::"{kind}"'.encode()
             sent = run(sql, [text.encode()], result_format=1).get_value(0, 0)
-            yield sent, run(sql, [sent], param_formats=[1]).get_value(0, 0), run(sql, [sent[:-1]], param_formats=[1]).status
+            yield (
+                sent,
+                run(sql, [sent], param_formats=[1]).get_value(0, 0),
+                run(sql, [sent[:-1]], param_formats=[1]).status,
+            )
 
 
 def main():
@@ -138,8 +177,10 @@ def main():
     texts += [text for kind in VECTORS + BITS for text in cases.of_table(kind)]
     values = [(kind, cases.text(kind, length)) for kind in VECTORS + BITS for length in range(1, 20)]
     # Notices are not compared.
-    own, expected = [[outcome[:2] for outcome in play(target, texts)] + list(binary_forms(target, values))
-                     for target in [arguments.dut, arguments.ref]]
+    own, expected = [
+        [outcome[:2] for outcome in play(target, texts)] + list(binary_forms(target, values))
+        for target in [arguments.dut, arguments.ref]
+    ]
     different = [case for case in zip(texts + values, own, expected) if case[1] != case[2]]
     for case, ours, theirs in different:
         print(f"{case!s:.300}\n  NodeDB:     {ours!s:.300}\n  PostgreSQL: {theirs!s:.300}")

@@ -249,7 +249,9 @@ class Run:
             self.check(cost <= 1.5 or not self.options.cost, f"{title}, {what}: {cost:.2f} times the exact scan")
             walks = np.mean([bool(re.search(r"walk of", plan)) for plan in plans])
             shown = re.search(r"ef_search [^\n]*recall [\d.]+", "".join(plans))
-            print(f"  {what:17} {recall:.3f}   {walks:4.0%}   {cost:.2f}          {shown[0] if shown else ''}", flush=True)
+            print(
+                f"  {what:17} {recall:.3f}   {walks:4.0%}   {cost:.2f}          {shown[0] if shown else ''}", flush=True
+            )
         self.db.execute("RESET vector_recall")
         # With --cost the choice is judged by its cost: near 100,000 rows a walk and a scan cost the same.
         self.check(walks > 0 or self.options.cost, f"{title}: no query without a filter used the graph")
@@ -287,7 +289,9 @@ def main():
     parser.add_argument("--vectors", help="a numpy file of real embeddings, as benches/embed_sentences.py makes it")
     parser.add_argument("--serve", default=["--shards", "4"], type=str.split, help="more arguments of ndb serve")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--rows", type=int, default=20_000, help="at least 11,000 with the default m, or no query uses the graph")
+    parser.add_argument(
+        "--rows", type=int, default=20_000, help="at least 11,000 with the default m, or no query uses the graph"
+    )
     parser.add_argument("--dimensions", type=int, help="use only the first ones")
     parser.add_argument("--m", type=int, default=16)
     parser.add_argument("--ef-construction", type=int, default=64)

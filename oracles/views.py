@@ -38,15 +38,17 @@ def connect(server):
 def value(rng, column):
     if column == "at":
         return f"'2024-01-0{rng.randint(1, 3)} {rng.randrange(24)}:{rng.choice([0, 30, 59])}:00+00'"
-    return rng.choice({
-        "k": ["NULL", *map(str, range(8))],
-        "g": ["NULL", "'x'", "'y'", "'reader'", "''", "'it''s'"],
-        "n": ["NULL", "1", "2", "2.5", "-7", "0"],
-        "f": ["NULL", "0", "1.5", "'NaN'", "-2"],
-        "m": ["NULL", "'sad'", "'glad'"],
-        "p": ["NULL", "'a'", "'abc'"],
-        "added": ["NULL", "1", "2"],
-    }[column])
+    return rng.choice(
+        {
+            "k": ["NULL", *map(str, range(8))],
+            "g": ["NULL", "'x'", "'y'", "'reader'", "''", "'it''s'"],
+            "n": ["NULL", "1", "2", "2.5", "-7", "0"],
+            "f": ["NULL", "0", "1.5", "'NaN'", "-2"],
+            "m": ["NULL", "'sad'", "'glad'"],
+            "p": ["NULL", "'a'", "'abc'"],
+            "added": ["NULL", "1", "2"],
+        }[column]
+    )
 
 
 def row(rng):
@@ -73,19 +75,42 @@ def write(rng):
 
 def scalar(rng, names):
     t, u = rng.choice(names), rng.choice(names)
-    return rng.choice([
-        f"{t}.id", f"{t}.k", f"{t}.k", f"{t}.g", f"{t}.g", f"{t}.n", f"{t}.f", f"{t}.m", f"{t}.p", f"{t}.added", f"{t}.at",
-        f"{t}.k + {u}.id % 2", f"coalesce({t}.g, {u}.g, 'none')", f"{t}.k IS NULL", f"10 / nullif({t}.k, 0)",
-        f"time_bucket('6 hours', {t}.at)", f"time_bucket('1 day', {t}.at, 'Asia/Kolkata')", f"({t}.at AT TIME ZONE 'UTC')::date",
-    ])
+    return rng.choice(
+        [
+            f"{t}.id",
+            f"{t}.k",
+            f"{t}.k",
+            f"{t}.g",
+            f"{t}.g",
+            f"{t}.n",
+            f"{t}.f",
+            f"{t}.m",
+            f"{t}.p",
+            f"{t}.added",
+            f"{t}.at",
+            f"{t}.k + {u}.id % 2",
+            f"coalesce({t}.g, {u}.g, 'none')",
+            f"{t}.k IS NULL",
+            f"10 / nullif({t}.k, 0)",
+            f"time_bucket('6 hours', {t}.at)",
+            f"time_bucket('1 day', {t}.at, 'Asia/Kolkata')",
+            f"({t}.at AT TIME ZONE 'UTC')::date",
+        ]
+    )
 
 
 def condition(rng, names):
     t, u = rng.choice(names), rng.choice(names)
-    return rng.choice([
-        f"{t}.k > 2", f"{t}.g <> 'y'", f"{t}.k IS NULL OR {u}.id < 25", f"{t}.id % 2 = 0", f"{t}.k <= {u}.id",
-        f"{t}.at < '2024-01-03+00'",
-    ])
+    return rng.choice(
+        [
+            f"{t}.k > 2",
+            f"{t}.g <> 'y'",
+            f"{t}.k IS NULL OR {u}.id < 25",
+            f"{t}.id % 2 = 0",
+            f"{t}.k <= {u}.id",
+            f"{t}.at < '2024-01-03+00'",
+        ]
+    )
 
 
 def source(rng, sources):
@@ -102,7 +127,9 @@ def query(rng, sources):
     for at in range(1, rng.choice([1, 1, 2, 2, 2, 3])):
         name, other = f"t{at}", rng.choice(names)
         names.append(name)
-        on = rng.choice([f"{name}.id = {other}.k", f"{name}.k = {other}.id", f"{name}.id = {other}.id", f"{name}.k = {other}.k"])
+        on = rng.choice(
+            [f"{name}.id = {other}.k", f"{name}.k = {other}.id", f"{name}.id = {other}.id", f"{name}.k = {other}.k"]
+        )
         on += f" AND ({condition(rng, names)})" * (rng.random() < 0.3)
         joined += f" {rng.choice(['', '', 'LEFT', 'LEFT', 'RIGHT', 'FULL'])} JOIN {source(rng, sources)} {name} ON {on}"
     where = f" WHERE {condition(rng, names)}" * (rng.random() < 0.5)
@@ -110,7 +137,14 @@ def query(rng, sources):
     if rng.random() < 0.6:
         keys = shown * (rng.random() < 0.9)
         t = rng.choice(names)
-        aggregates = ["count(*)", f"sum({t}.k)", f"min({t}.g)", f"max({t}.at)", f"count(DISTINCT {t}.k)", f"avg({t}.id)"]
+        aggregates = [
+            "count(*)",
+            f"sum({t}.k)",
+            f"min({t}.g)",
+            f"max({t}.at)",
+            f"count(DISTINCT {t}.k)",
+            f"avg({t}.id)",
+        ]
         shown = [key for key in keys if rng.random() < 0.9] + rng.sample(aggregates, 2)
         tail = f" GROUP BY {', '.join(keys)}" * bool(keys) + " HAVING count(*) > 1" * (rng.random() < 0.2)
     columns = ", ".join(f"{e} AS c{at}" for at, e in enumerate(shown))
@@ -119,11 +153,15 @@ def query(rng, sources):
 
 def set_up(connection, rng, count):
     """Returns the owner and the query of each view, by its name."""
-    connection.execute("CREATE ROLE reader; GRANT CREATE ON SCHEMA public TO reader; CREATE TYPE mood AS ENUM ('sad', 'glad')")
+    connection.execute(
+        "CREATE ROLE reader; GRANT CREATE ON SCHEMA public TO reader; CREATE TYPE mood AS ENUM ('sad', 'glad')"
+    )
     for table, rest in TABLES.items():
         connection.execute(f"CREATE TABLE {table} ({COLUMNS}{rest}")
         connection.execute(insert(rng, table, 30))
-        connection.execute(f"ALTER TABLE {table} ADD added int DEFAULT 1; ALTER TABLE {table} ENABLE ROW LEVEL SECURITY")
+        connection.execute(
+            f"ALTER TABLE {table} ADD added int DEFAULT 1; ALTER TABLE {table} ENABLE ROW LEVEL SECURITY"
+        )
         connection.execute(f"CREATE POLICY seen ON {table} USING ({rng.choice(POLICIES)})")
         connection.execute(f"GRANT SELECT, TRIGGER ON {table} TO reader")
     views = {}
@@ -138,15 +176,17 @@ def set_up(connection, rng, count):
 
 def rare_change(rng, views):
     table, view = rng.choice(list(TABLES)), rng.choice(list(views))
-    return rng.choice([
-        f"ALTER POLICY seen ON {table} USING ({rng.choice(POLICIES)})",
-        f"ALTER POLICY seen ON {table} USING ({rng.choice(POLICIES)})",
-        f"TRUNCATE {table}; {insert(rng, table, 25)}",
-        f"ALTER TABLE {table} ADD extra int; ALTER TABLE {table} DROP extra",
-        f"REFRESH MATERIALIZED VIEW {view}",
-        f"{write(rng)}; REFRESH MATERIALIZED VIEW {view}; {write(rng)}",
-        f"CREATE INDEX ON {view} (c0)" if view != "v0" else "CHECKPOINT",
-    ])
+    return rng.choice(
+        [
+            f"ALTER POLICY seen ON {table} USING ({rng.choice(POLICIES)})",
+            f"ALTER POLICY seen ON {table} USING ({rng.choice(POLICIES)})",
+            f"TRUNCATE {table}; {insert(rng, table, 25)}",
+            f"ALTER TABLE {table} ADD extra int; ALTER TABLE {table} DROP extra",
+            f"REFRESH MATERIALIZED VIEW {view}",
+            f"{write(rng)}; REFRESH MATERIALIZED VIEW {view}; {write(rng)}",
+            f"CREATE INDEX ON {view} (c0)" if view != "v0" else "CHECKPOINT",
+        ]
+    )
 
 
 def writer(server, statements, killed, problems):

@@ -118,15 +118,22 @@ def failing_receiver(node, options):
     rng, failures = random.Random(options.seed), random.Random(options.seed)
     wrong = [(500, {}, False), (429, {}, False), (None, {}, False), (None, {}, True)]
     receiver = Receiver(lambda path: failures.choice(wrong) if failures.random() < 1 / 3 else (204, {}, True))
-    run(node, "CREATE TABLE items (id int PRIMARY KEY, version int)", "CREATE CHANGE STREAM changes ON items",
+    run(
+        node,
+        "CREATE TABLE items (id int PRIMARY KEY, version int)",
+        "CREATE CHANGE STREAM changes ON items",
         "CREATE TOPIC news WITH (partitions = 3)",
         f"CREATE WEBHOOK of_stream ON STREAM changes {receiver.clauses('/stream')} WITH (batch_size = 7)",
-        f"CREATE WEBHOOK of_topic ON TOPIC news {receiver.clauses('/topic?a=b')} WITH (batch_size = 7)")
+        f"CREATE WEBHOOK of_topic ON TOPIC news {receiver.clauses('/topic?a=b')} WITH (batch_size = 7)",
+    )
     write = """INSERT INTO items SELECT g, 1 FROM generate_series({0}, {1}) g ON CONFLICT (id) DO UPDATE SET version = items.version + 1;
                PUBLISH TO news SELECT id::text, to_jsonb(version) FROM items WHERE id BETWEEN {0} AND {1}"""
     for _ in range(options.restarts):
         for is_down in (False, True):
-            ranges = [(first := rng.randrange(20), first + rng.randrange(9)) for _ in range(options.events // options.restarts // 10)]
+            ranges = [
+                (first := rng.randrange(20), first + rng.randrange(9))
+                for _ in range(options.events // options.restarts // 10)
+            ]
             if is_down:
                 receiver.stop()
             run(node, *(write.format(*keys) for keys in ranges))
@@ -135,11 +142,15 @@ def failing_receiver(node, options):
         node.restart(rng.choice([1, 2, 4]))
     truth = {key: list(range(1, last + 1)) for key, last in run(node, "WAIT FOR CONSUMERS", "TABLE items")}
     of_stream, of_topic = receiver.events["/stream"], receiver.events["/topic?a=b"]
-    print(f"{sum(map(len, truth.values()))} events each; {len(of_stream)} and {len(of_topic)} arrived, in {len(receiver.requests)} requests")
+    print(
+        f"{sum(map(len, truth.values()))} events each; {len(of_stream)} and {len(of_topic)} arrived, in {len(receiver.requests)} requests"
+    )
     run(node, "DROP WEBHOOK of_stream, of_topic")
-    return (receiver.problems
-            + expect("stream", first_seen((event["key"]["id"], event["after"]["version"]) for event in of_stream), truth)
-            + expect("topic", first_seen((int(event["key"]), event["value"]) for event in of_topic), truth))
+    return (
+        receiver.problems
+        + expect("stream", first_seen((event["key"]["id"], event["after"]["version"]) for event in of_stream), truth)
+        + expect("topic", first_seen((int(event["key"]), event["value"]) for event in of_topic), truth)
+    )
 
 
 def retries_and_dead_letters(node, _):
@@ -150,14 +161,22 @@ def retries_and_dead_letters(node, _):
         return (time.sleep(2) or (200, {}, False)) if answer == "slow" else answer
 
     receiver = Receiver(decide)
-    letters = run(node, f"CREATE WEBHOOK w ON TOPIC news {receiver.clauses('/')} WITH (max_attempts = 3, timeout_ms = 1000)",
-                  "PUBLISH TO news VALUE '1'", "WAIT FOR CONSUMER w", "SHOW DEAD LETTERS FOR w")
+    letters = run(
+        node,
+        f"CREATE WEBHOOK w ON TOPIC news {receiver.clauses('/')} WITH (max_attempts = 3, timeout_ms = 1000)",
+        "PUBLISH TO news VALUE '1'",
+        "WAIT FOR CONSUMER w",
+        "SHOW DEAD LETTERS FOR w",
+    )
     run(node, "ALTER CONSUMER w RETRY DEAD LETTERS", "DROP WEBHOOK w")
     times, paths, ids = zip(*receiver.requests)
-    return (expect("the pause after Retry-After is long enough", times[1] - times[0] >= 1, True)
-            + expect("paths", paths, ("/",) * 4) + expect("message ids", len(set(ids)), 1)
-            + expect("dead letters", [letter[5] for letter in letters], ["the receiver has not answered within 1000 ms"])
-            + expect("retried", [event["value"] for event in receiver.events["/"]], [1]))
+    return (
+        expect("the pause after Retry-After is long enough", times[1] - times[0] >= 1, True)
+        + expect("paths", paths, ("/",) * 4)
+        + expect("message ids", len(set(ids)), 1)
+        + expect("dead letters", [letter[5] for letter in letters], ["the receiver has not answered within 1000 ms"])
+        + expect("retried", [event["value"] for event in receiver.events["/"]], [1])
+    )
 
 
 def https(node, _):
@@ -177,7 +196,12 @@ def dump_and_log(node, options):
         problems = expect("after a dump", *(run(server, "SHOW WEBHOOKS WITH SECRETS") for server in (copy, node)))
     finally:
         copy.kill()
-    for wrong in ("URL 'x' SECRET '{}'", "URL 'http://a' '{}'", "URL 'http://a' SECRET '{}' '{}'", "URL 'http://a' SECRET '{}"):
+    for wrong in (
+        "URL 'x' SECRET '{}'",
+        "URL 'http://a' '{}'",
+        "URL 'http://a' SECRET '{}' '{}'",
+        "URL 'http://a' SECRET '{}",
+    ):
         try:
             run(node, "CREATE WEBHOOK w ON TOPIC news " + wrong.replace("{}", SECRET))
         except Exception:
@@ -199,8 +223,10 @@ class TrustingServer(Server):
 
     def certificate(self, name):
         pem, key = f"{self.folder}/{name}.pem", f"{self.folder}/{name}.key"
-        request = (f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN={name} -days 1 "
-                   "-addext basicConstraints=critical,CA:FALSE -addext subjectAltName=IP:127.0.0.1")
+        request = (
+            f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN={name} -days 1 "
+            "-addext basicConstraints=critical,CA:FALSE -addext subjectAltName=IP:127.0.0.1"
+        )
         subprocess.run([*request.split(), "-keyout", key, "-out", pem], check=True, capture_output=True)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(pem, key)

@@ -56,7 +56,9 @@ class Languages(unittest.TestCase):
     def test_python(self):
         os.environ["MYPYPATH"] = str(HERE.parent / "python")
         mypy = [sys.executable, "-m", "mypy", "--strict", "--config-file", HERE / "mypy.ini"]
-        run(sys.executable, "program.py", URL, cwd=self.check("python", "program.py", mypy, r"^program.py:(\d+): error"))
+        run(
+            sys.executable, "program.py", URL, cwd=self.check("python", "program.py", mypy, r"^program.py:(\d+): error")
+        )
 
     def test_rust(self):
         with open(os.environ["NODEDB_TEST_ARTIFACTS"]) as messages:
@@ -87,7 +89,9 @@ class Changes(unittest.TestCase):
     def post(self, path, sql):
         body = json.dumps({"sql": sql, "schema": json.loads(self.schema)}).encode()
         try:
-            with urllib.request.urlopen(urllib.request.Request(HTTP + path, body, {"Content-Type": "application/json"})):
+            with urllib.request.urlopen(
+                urllib.request.Request(HTTP + path, body, {"Content-Type": "application/json"})
+            ):
                 return None
         except urllib.error.HTTPError as refusal:
             with refusal:

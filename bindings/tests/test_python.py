@@ -91,7 +91,9 @@ class Embedded(unittest.TestCase):
 
     def test_the_question(self):
         words = "(memory OR performance) AND (debug* OR profil* OR analy*)"
-        rows = self.db.execute(QUESTION, {"tenant": 42, "words": words, "x": 13.4, "y": 52.5, "like": numpy.array([1, 0])})
+        rows = self.db.execute(
+            QUESTION, {"tenant": 42, "words": words, "x": 13.4, "y": 52.5, "like": numpy.array([1, 0])}
+        )
         self.assertEqual(list(rows), [("valgrind",), ("heaptrack",), ("sysprof",)])
 
     def test_values_come_back_as_they_were(self):
@@ -117,9 +119,13 @@ class Embedded(unittest.TestCase):
         self.assertEqual((cursor.rowcount, cursor.description), (5, None))
         self.assertRaises(nodedb.ProgrammingError, cursor.fetchone)
         cursor.execute("SELECT id, '100%%' AS share FROM t WHERE id >= %s ORDER BY id", [0])
-        self.assertEqual([column[:2] for column in cursor.description], [("id", nodedb.NUMBER), ("share", nodedb.STRING)])
+        self.assertEqual(
+            [column[:2] for column in cursor.description], [("id", nodedb.NUMBER), ("share", nodedb.STRING)]
+        )
         self.assertEqual(self.one("SELECT '100%'"), "100%")
-        self.assertEqual((cursor.fetchone(), len(cursor.fetchmany(3)), cursor.fetchall()), ((0, "100%"), 3, [(4, "100%")]))
+        self.assertEqual(
+            (cursor.fetchone(), len(cursor.fetchmany(3)), cursor.fetchall()), ((0, "100%"), 3, [(4, "100%")])
+        )
         self.assertEqual(len(cursor.execute("SELECT * FROM t WHERE false").description), 2)
         self.assertEqual(cursor.execute("DROP TABLE IF EXISTS absent").notices[0]["level"], "NOTICE")
         for sql, parameters in [("SELECT %s", []), ("SELECT %d", [1]), ("SELECT %(a)s", {}), ("SELECT %s", [object()])]:
@@ -172,7 +178,9 @@ class Embedded(unittest.TestCase):
                     table = self.db.execute(sql, [value]).fetch_arrow_table()
                     table.validate(full=True)
                     self.assertEqual(table[0].to_pylist(), [None, value, value])
-        table = pyarrow.table(self.db.execute("SELECT *, gen_random_uuid(), interval '1 day', 1.5::numeric AS n FROM packages"))
+        table = pyarrow.table(
+            self.db.execute("SELECT *, gen_random_uuid(), interval '1 day', 1.5::numeric AS n FROM packages")
+        )
         self.assertEqual(table.schema.field("n").metadata[b"nodedb.sql_type"], b"numeric")
         frame = pandas.DataFrame({"id": [1, 2], "n": pandas.array([5, None], dtype="Int32")})
         self.db.executemany("INSERT INTO t VALUES (%s, %s)", frame.itertuples(index=False))
@@ -347,6 +355,10 @@ def sockets(pid: int) -> set[str]:
 def listening() -> set[str]:
     """All TCP sockets of the machine, and the Unix sockets that have a name."""
     tables = {name: Path("/proc/net", name) for name in ["tcp", "tcp6", "unix"]}
-    rows = {name: [line.split() for line in path.read_text().splitlines()[1:]] for name, path in tables.items() if path.exists()}
+    rows = {
+        name: [line.split() for line in path.read_text().splitlines()[1:]]
+        for name, path in tables.items()
+        if path.exists()
+    }
     inodes = [row[9] for row in rows["tcp"] + rows.get("tcp6", [])] + [row[6] for row in rows["unix"] if len(row) > 7]
     return {f"socket:[{inode}]" for inode in inodes}

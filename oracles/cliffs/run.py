@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Statements that PostgreSQL answers by reading a few rows. A cliff is one that takes over 10 times as long here, and over 3 ms.
 
-  run.py NDB [FILE] [--keep DIR]      FILE has one statement in each line (default: statements.sql). Writes are rolled back.
+run.py NDB [FILE] [--keep DIR]      FILE has one statement in each line (default: statements.sql). Writes are rolled back.
 """
+
 import argparse
 import os
 import shutil
@@ -17,7 +18,9 @@ from everyday import load, start_ndb, start_postgres
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 parser = argparse.ArgumentParser(description=__doc__)
-parser.add_argument("ndb"); parser.add_argument("file", nargs="?", default=HERE + "/statements.sql"); parser.add_argument("--keep")
+parser.add_argument("ndb")
+parser.add_argument("file", nargs="?", default=HERE + "/statements.sql")
+parser.add_argument("--keep")
 args = parser.parse_args()
 folder = args.keep or tempfile.mkdtemp()
 os.makedirs(folder, exist_ok=True)
@@ -32,7 +35,8 @@ def best(connection, sql):
             cursor = connection.execute(sql, prepare=False)
             times.append((time.perf_counter() - start) * 1e3)
             answer = sorted(map(repr, cursor.fetchall())) if cursor.description else cursor.rowcount
-        if times[-1] > 1000: break
+        if times[-1] > 1000:
+            break
     return min(times), answer
 
 
@@ -45,17 +49,27 @@ try:
         load(dsn, 100_000, 20_000)
         connections.append(psycopg.connect(dsn, autocommit=True))
         if not connections[-1].execute("SELECT to_regclass('everything')").fetchone()[0]:
-            for sql in [*open(HERE + "/schema.sql").read().split(";\n")[:-1], "VACUUM ANALYZE"]: connections[-1].execute(sql)
+            for sql in [*open(HERE + "/schema.sql").read().split(";\n")[:-1], "VACUUM ANALYZE"]:
+                connections[-1].execute(sql)
         connections[-1].execute("SET statement_timeout = '20s'; SET timezone = 'UTC'")
     for sql in statements:
         theirs, expected = best(connections[1], sql)
-        try: ours, answer = best(connections[0], sql)
+        try:
+            ours, answer = best(connections[0], sql)
         except psycopg.Error as error:
-            bad += 1; print(f"{'error ' + str(error.sqlstate):>19}  {sql}", flush=True); continue
-        if answer != expected: bad += 1; print(f"{'WRONG':>19}  {sql}", flush=True)
-        elif ours > max(10 * theirs, 3): bad += 1; print(f"{ours:7.1f} ms {theirs:5.2f} ms  {sql}", flush=True)
+            bad += 1
+            print(f"{'error ' + str(error.sqlstate):>19}  {sql}", flush=True)
+            continue
+        if answer != expected:
+            bad += 1
+            print(f"{'WRONG':>19}  {sql}", flush=True)
+        elif ours > max(10 * theirs, 3):
+            bad += 1
+            print(f"{ours:7.1f} ms {theirs:5.2f} ms  {sql}", flush=True)
 finally:
-    for server, _ in servers: server.stop()
-    if not args.keep: shutil.rmtree(folder, ignore_errors=True)
+    for server, _ in servers:
+        server.stop()
+    if not args.keep:
+        shutil.rmtree(folder, ignore_errors=True)
 print(f"{bad} of {len(statements)} statements are cliffs, refused or wrong")
 sys.exit(bad > 0)

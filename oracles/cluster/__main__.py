@@ -47,19 +47,29 @@ def one_of(table):
 
 
 def parse_options():
-    epilog = f"faults: {', '.join(FAULTS)}\n\nmeasures:\n" + "\n".join(f"  {n:10} {m.__doc__}" for n, m in MEASURES.items())
-    parser = argparse.ArgumentParser("cluster", description=__doc__, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("measures", nargs="*", type=one_of(MEASURES), metavar="MEASURE", help="run these instead of faults")
+    epilog = f"faults: {', '.join(FAULTS)}\n\nmeasures:\n" + "\n".join(
+        f"  {n:10} {m.__doc__}" for n, m in MEASURES.items()
+    )
+    parser = argparse.ArgumentParser(
+        "cluster", description=__doc__, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "measures", nargs="*", type=one_of(MEASURES), metavar="MEASURE", help="run these instead of faults"
+    )
     parser.add_argument("--ndb", required=True)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 30))
     parser.add_argument("--nodes", type=int, default=3, choices=[3, 5])
     parser.add_argument("--faults", type=int, default=200)
     parser.add_argument("--round", type=int, default=20, help="faults between two checks")
     parser.add_argument("--short", action="store_true", help="five faults, for CI")
-    parser.add_argument("--planted", nargs="*", type=one_of(PLANTED), help="show that the checks notice these defects, or all")
+    parser.add_argument(
+        "--planted", nargs="*", type=one_of(PLANTED), help="show that the checks notice these defects, or all"
+    )
     parser.add_argument("--only", nargs="+", type=one_of(FAULTS), default=[], metavar="FAULT")
     parser.add_argument("--skip", nargs="+", type=one_of(FAULTS), default=[], metavar="FAULT")
-    parser.add_argument("--pace", type=float, default=1, help="multiplies the clients' rates; try 2 to 5 with a release build")
+    parser.add_argument(
+        "--pace", type=float, default=1, help="multiplies the clients' rates; try 2 to 5 with a release build"
+    )
     parser.add_argument("--plain", action="store_true", help="use no namespaces and no mounts")
     parser.add_argument("--verbose", action="store_true", help="print each fault")
     parser.add_argument("--keep", action="store_true", help="keep the logs of a run without a failure too")

@@ -136,7 +136,9 @@ class Clients:
 
     def join(self):
         try:
-            self.cluster.wait("the answers to all clients", lambda: not any(thread.is_alive() for thread in self.threads))
+            self.cluster.wait(
+                "the answers to all clients", lambda: not any(thread.is_alive() for thread in self.threads)
+            )
         finally:
             if waiting := [thread.name for thread in self.threads if thread.is_alive()]:
                 self.cluster.problem(f"no answer for: {', '.join(waiting)}")

@@ -62,7 +62,11 @@ class Faults:
         # Often the next fault meets a node that is still catching up. It must vote, so it must be ready.
         if self.rng.random() < 0.6:
             self.cluster.settle()
-        self.cluster.wait("all nodes to be ready", lambda: all(n.get("/readyz").startswith("ready") for n in self.cluster.running()), 0.25)
+        self.cluster.wait(
+            "all nodes to be ready",
+            lambda: all(n.get("/readyz").startswith("ready") for n in self.cluster.running()),
+            0.25,
+        )
         self.sleep(0.2, 1.2)
 
     def in_turn(self, *variants):
@@ -187,7 +191,9 @@ class Faults:
         is_killed = threading.Event()
         # The first is a transaction of all cores. The second is logged by core 0, which decides these.
         for sql in ["UPDATE spread SET n = n + 1", "SELECT setval('turns', 1 + (random() * 1e9)::int)"]:
-            self.clients.spawn("stalled core", lambda sql=sql: self.clients.attempt("stalled core", lambda: repeat(sql)))
+            self.clients.spawn(
+                "stalled core", lambda sql=sql: self.clients.attempt("stalled core", lambda: repeat(sql))
+            )
         self.sleep(0.5, 1)
         with stopped_thread(self.leader.pid, "ndb-core-1"):
             self.sleep(0.3, 0.6)
@@ -375,7 +381,9 @@ class Faults:
         self.cluster.settle()
         self.kill(node)
         segments = sorted(glob.glob(f"{node.data_dir}/raft/log-*"))
-        others = sorted(path for path in glob.glob(f"{node.data_dir}/raft/*") if path not in segments and os.path.isfile(path))
+        others = sorted(
+            path for path in glob.glob(f"{node.data_dir}/raft/*") if path not in segments and os.path.isfile(path)
+        )
         path = self.in_turn(segments[-1], self.rng.choice(segments), segments[-1], self.rng.choice(others))
         self.spoil(path, self.rng.randrange, is_cut=self.in_turn(False, False, True, False, True))
         if self.refuses_to_start(node):
@@ -391,7 +399,9 @@ class Faults:
         self.progress()
         self.kill(*self.cluster.others(*behind))
         # Damage to the last record looks like a torn write.
-        self.spoil(max(glob.glob(f"{self.follower.data_dir}/raft/log-*")), lambda used: max(0, used - self.rng.randint(1, 200)))
+        self.spoil(
+            max(glob.glob(f"{self.follower.data_dir}/raft/log-*")), lambda used: max(0, used - self.rng.randint(1, 200))
+        )
         for node in behind:
             node.start()
         is_refused = self.refuses_to_start(self.follower, 4)
@@ -426,7 +436,9 @@ class Faults:
             return False
         self.note(f"{node} refuses to start: {[line for line in node.output().splitlines() if ' INFO ' not in line]}")
         if node.process.returncode <= 0 or "panicked" in node.output():
-            self.cluster.problem(f"{node} ended with status {node.process.returncode} on a damaged file: {node.output()[-600:]}")
+            self.cluster.problem(
+                f"{node} ended with status {node.process.returncode} on a damaged file: {node.output()[-600:]}"
+            )
         node.kill()
         node.log_checked = os.path.getsize(node.log)
         return True

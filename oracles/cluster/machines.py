@@ -58,7 +58,9 @@ class Machines:
         self.folder, self.features = folder, set()
         self.mounts, self.rules, self.frozen = [], [], set()
         self.subnet = f"127.{random.SystemRandom().randrange(1, 255)}"
-        self.faketime = glob.glob("/usr/lib*/**/faketime/libfaketimeMT.so.1") + glob.glob("/usr/lib*/faketime/libfaketimeMT.so.1")
+        self.faketime = glob.glob("/usr/lib*/**/faketime/libfaketimeMT.so.1") + glob.glob(
+            "/usr/lib*/faketime/libfaketimeMT.so.1"
+        )
         if self.faketime:
             self.features.add("clock")
         for slot in range(count):

@@ -39,7 +39,10 @@ def verdict(cluster, is_kept, text):
 
 
 def terms(cluster):
-    found = [re.search(r"^ndb_raft_term (\d+)", cluster.wait("metrics", lambda: n.get("/metrics")), re.M) for n in cluster.running()]
+    found = [
+        re.search(r"^ndb_raft_term (\d+)", cluster.wait("metrics", lambda: n.get("/metrics")), re.M)
+        for n in cluster.running()
+    ]
     return {int(term[1]) for term in found}
 
 
@@ -50,7 +53,10 @@ class Writers:
         self.cluster, self.pause_s, self.ids = cluster, pause_s, itertools.count()
         # `times` has when each acknowledged write was sent and answered.
         self.outcomes, self.times, self.errors, self.is_over = {}, [], [], threading.Event()
-        cluster.retry("the setup", lambda connection: connection.execute("CREATE TABLE IF NOT EXISTS written (id bigint PRIMARY KEY)"))
+        cluster.retry(
+            "the setup",
+            lambda connection: connection.execute("CREATE TABLE IF NOT EXISTS written (id bigint PRIMARY KEY)"),
+        )
         self.threads = [threading.Thread(target=self.write, args=(node,), daemon=True) for node in nodes]
         for thread in self.threads:
             thread.start()
@@ -72,7 +78,9 @@ class Writers:
     def next_write(self):
         """Waits for the answer to a write that is sent from now on, and returns its time."""
         since, first = time.monotonic(), len(self.times)
-        return min(self.cluster.wait("a write", lambda: [end for sent, end in self.times[first:] if sent > since], 0.05))
+        return min(
+            self.cluster.wait("a write", lambda: [end for sent, end in self.times[first:] if sent > since], 0.05)
+        )
 
     def longest_gap(self, since):
         """The longest time without an acknowledged write, up to the next one."""
@@ -86,11 +94,13 @@ class Writers:
         self.cluster.settle()
 
         def check(connection):
-            rows = {id_ for id_, in connection.execute("SELECT id FROM written")}
+            rows = {id_ for (id_,) in connection.execute("SELECT id FROM written")}
             return compare(self.outcomes, rows) + connection.execute("CHECK CLUSTER").fetchall()
 
         problems = self.cluster.retry("the check", check)
-        yield from verdict(self.cluster, not problems, f"  {len(self.times)} acknowledged writes: {problems or 'none is lost'}")
+        yield from verdict(
+            self.cluster, not problems, f"  {len(self.times)} acknowledged writes: {problems or 'none is lost'}"
+        )
 
 
 def spread(seconds):
@@ -188,7 +198,9 @@ def load(cluster, rows, pad_bytes):
         connection.execute("CREATE TABLE IF NOT EXISTS loaded (id bigint PRIMARY KEY, pad text)")
         with connection.cursor().copy("COPY loaded FROM STDIN") as copy:
             for first in range(0, len(rows), 1000):
-                copy.write("".join(f"{id_}\t{os.urandom(pad_bytes // 2).hex()}\n" for id_ in rows[first : first + 1000]))
+                copy.write(
+                    "".join(f"{id_}\t{os.urandom(pad_bytes // 2).hex()}\n" for id_ in rows[first : first + 1000])
+                )
 
 
 @measure
@@ -246,7 +258,9 @@ def idle(cluster, options):
     before, seconds = [node.cpu_seconds() for node in cluster.nodes], options.seconds or 30
     time.sleep(seconds)
     shares = [(node.cpu_seconds() - used) / seconds for node, used in zip(cluster.nodes, before)]
-    yield from verdict(cluster, max(shares) < IDLE_SHARE_MAX, f"idle: {', '.join(f'{share:.2%}' for share in shares)} of a processor")
+    yield from verdict(
+        cluster, max(shares) < IDLE_SHARE_MAX, f"idle: {', '.join(f'{share:.2%}' for share in shares)} of a processor"
+    )
 
 
 @measure
@@ -260,7 +274,9 @@ def growth(cluster, options):
             cluster.settle()
         time.sleep(2)
         files = lambda node: len(os.listdir(f"/proc/{node.pid}/fd"))
-        return [{"MB": n.status("VmRSS") >> 10, "threads": n.status("Threads"), "files": files(n)} for n in cluster.nodes]
+        return [
+            {"MB": n.status("VmRSS") >> 10, "threads": n.status("Threads"), "files": files(n)} for n in cluster.nodes
+        ]
 
     cluster.start()
     writers = Writers(cluster, cluster.nodes, 0.3)

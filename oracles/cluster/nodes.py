@@ -96,7 +96,14 @@ class Member(Server):
 
     def admin(self, *words):
         """Runs `ndb cluster ...` on its machine."""
-        command = [*self.machines.enter(self.slot), self.cluster.ndb, "cluster", *map(str, words), "--data-dir", self.data_dir]
+        command = [
+            *self.machines.enter(self.slot),
+            self.cluster.ndb,
+            "cluster",
+            *map(str, words),
+            "--data-dir",
+            self.data_dir,
+        ]
         return subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE_S)
 
 
@@ -129,7 +136,9 @@ class Cluster:
             node.kill()
         for node in self.nodes:
             if self.problems and "mounts" in self.machines.features:
-                subprocess.run(["cp", "-a", "--sparse=always", node.data_dir, f"{self.folder}/{node}"], capture_output=True)
+                subprocess.run(
+                    ["cp", "-a", "--sparse=always", node.data_dir, f"{self.folder}/{node}"], capture_output=True
+                )
         self.machines.close()
         os.remove(self.ndb)
 
@@ -171,13 +180,17 @@ class Cluster:
             self.watch()
             if time.monotonic() > deadline:
                 states = "; ".join(f"{node}: {node.get('/readyz') or 'no answer'}" for node in self.nodes)
-                views = "".join(f"\nseen by {n}:\n{n.admin('status').stdout}" for n in self.running() if n.get("/readyz"))
+                views = "".join(
+                    f"\nseen by {n}:\n{n.admin('status').stdout}" for n in self.running() if n.get("/readyz")
+                )
                 raise Stuck(f"waited {patience_s} s for {what} ({states}){views}")
             time.sleep(pause_s)
         return value
 
     def leader(self):
-        return self.wait("a leader", lambda: next((n for n in self.running() if n.get("/readyz") == "ready: leader"), None))
+        return self.wait(
+            "a leader", lambda: next((n for n in self.running() if n.get("/readyz") == "ready: leader"), None)
+        )
 
     def settle(self, patience_s=PATIENCE_S):
         """Waits until all running nodes vote, are healthy and have caught up."""
@@ -190,7 +203,7 @@ class Cluster:
             healthy = "SELECT id FROM ndb_nodes WHERE role <> 'learner' AND problem IS NULL AND lag_entries < 50"
             try:
                 with leaders[0].connect() as connection:
-                    return {id_ for id_, in connection.execute(healthy)} >= {node.number for node in states}
+                    return {id_ for (id_,) in connection.execute(healthy)} >= {node.number for node in states}
             except (psycopg.OperationalError, ConnectionError):
                 return False
 

@@ -53,7 +53,11 @@ class Register:
 
     def begin(self, connection):
         is_resp = isinstance(connection, Resp)
-        way = f"RESP {connection.socket.getpeername()[0]}" if is_resp else f"SQL {connection.info.host} {connection.info.options}"
+        way = (
+            f"RESP {connection.socket.getpeername()[0]}"
+            if is_resp
+            else f"SQL {connection.info.host} {connection.info.options}"
+        )
         self.transactions.append(t := Transaction(f"{way} at {time.strftime('%H:%M:%S', time.gmtime())}"))
         return t
 

@@ -16,7 +16,16 @@ from .transactions import History
 from .workloads import Consumer, Inserts, Loads, Replicas, Sequence, Stream
 
 # The short form takes the first of these that the machine permits.
-SHORT = ["kill_leader", "isolate_leader", "pause_leader", "lease_partition", "kill_all", "terminate", "transfer", "kill_follower"]
+SHORT = [
+    "kill_leader",
+    "isolate_leader",
+    "pause_leader",
+    "lease_partition",
+    "kill_all",
+    "terminate",
+    "transfer",
+    "kill_follower",
+]
 SHORT_FAULTS = 5
 
 
@@ -64,7 +73,9 @@ def run(cluster, options):
                 workload.start(clients)
             cluster.wait("a step of each kind of client", lambda: cluster.problems or clients.have_begun())
             for number, name in enumerate(names[first : first + options.round], first):
-                Faults(cluster, clients, register, random.Random(f"{options.seed} {number}")).run(name, names[:number].count(name))
+                Faults(cluster, clients, register, random.Random(f"{options.seed} {number}")).run(
+                    name, names[:number].count(name)
+                )
                 if cluster.problems:
                     break
                 yield

@@ -42,7 +42,11 @@ def compare(outcomes, found):
     lost = [key for key, happened in outcomes.items() if happened and key not in found]
     extra = [key for key in found if outcomes.get(key, False) is False]
     outcomes.update({key: key in found for key in outcomes})
-    return [f"{len(keys)} writes {what}: {keys[:8]}" for what, keys in [("are lost", lost), ("failed and are there", extra)] if keys]
+    return [
+        f"{len(keys)} writes {what}: {keys[:8]}"
+        for what, keys in [("are lost", lost), ("failed and are there", extra)]
+        if keys
+    ]
 
 
 class Inserts:
@@ -94,8 +98,10 @@ class Sequence:
 
     def draw(self, connection, rng):
         with connection.transaction(force_rollback=True) if rng.random() < 0.3 else contextlib.nullcontext():
-            rows = connection.execute("SELECT nextval('numbers') FROM generate_series(1, %s::int)", (rng.choice([1, 1, 40]),))
-            self.values += [value for value, in rows]
+            rows = connection.execute(
+                "SELECT nextval('numbers') FROM generate_series(1, %s::int)", (rng.choice([1, 1, 40]),)
+            )
+            self.values += [value for (value,) in rows]
 
     def verify(self, _):
         repeated = [value for value, count in collections.Counter(self.values).items() if count > 1]

@@ -21,19 +21,27 @@ from .schema import MODEL, RELATIONS
 
 
 def parse_arguments():
-    parser = argparse.ArgumentParser(prog="python -m combinations", description=combinations.__doc__,
-                                     formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        prog="python -m combinations",
+        description=combinations.__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("--ndb", required=True, type=os.path.abspath, help="the binary")
-    parser.add_argument("--ref", required=True, help="a superuser's connection string for PostgreSQL 15, locale C.UTF-8")
+    parser.add_argument(
+        "--ref", required=True, help="a superuser's connection string for PostgreSQL 15, locale C.UTF-8"
+    )
     parser.add_argument("--seed", type=int, default=int(time.time()), help="default: a new one")
     parser.add_argument("--first", type=int, default=0, help="the number of the first round")
     parser.add_argument("--rounds", type=int, default=100)
     parser.add_argument("--seconds", type=float, default=float("inf"), help="start no round after this time")
     parser.add_argument("--statements", type=int, default=40, help="random statements in a round")
     parser.add_argument("--failures", type=int, default=5, help="stop after this many failed rounds")
-    parser.add_argument("--cluster", action="store_true", help="ask through a follower of three nodes, and kill their leader")
-    parser.add_argument("--low-thresholds", action="store_true",
-                        help="make a debug build take its paths for large data with a few rows")
+    parser.add_argument(
+        "--cluster", action="store_true", help="ask through a follower of three nodes, and kill their leader"
+    )
+    parser.add_argument(
+        "--low-thresholds", action="store_true", help="make a debug build take its paths for large data with a few rows"
+    )
     parser.add_argument("--verbose", action="store_true", help="also count each kind of statement and each refusal")
     return parser.parse_args()
 
@@ -58,9 +66,25 @@ def reference_database(address):
 
 
 def report(arguments, number, round_, difference):
-    replay = [sys.executable, "-m", "combinations", "--ndb", arguments.ndb, "--ref", arguments.ref, "--seed", arguments.seed,
-              "--statements", arguments.statements, "--first", number, "--rounds", 1, *["--cluster"][: arguments.cluster],
-              *["--low-thresholds"][: arguments.low_thresholds]]
+    replay = [
+        sys.executable,
+        "-m",
+        "combinations",
+        "--ndb",
+        arguments.ndb,
+        "--ref",
+        arguments.ref,
+        "--seed",
+        arguments.seed,
+        "--statements",
+        arguments.statements,
+        "--first",
+        number,
+        "--rounds",
+        1,
+        *["--cluster"][: arguments.cluster],
+        *["--low-thresholds"][: arguments.low_thresholds],
+    ]
     print(f"\nround {number} of seed {arguments.seed}:\n    " + "\n    ".join(round_.history))
     print(f"difference in round {number}: {difference}")
     print(f"replay: cd {shlex.quote(os.getcwd())} && {shlex.join(map(str, replay))}", flush=True)
@@ -74,8 +98,11 @@ def main():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     done, failed, refusals = Counter(), Counter(), Counter()
     passed = failures = firings = 0
-    with (tempfile.TemporaryDirectory(prefix="combinations-") as folder, reference_database(arguments.ref) as reference,
-          contextlib.ExitStack() as servers):
+    with (
+        tempfile.TemporaryDirectory(prefix="combinations-") as folder,
+        reference_database(arguments.ref) as reference,
+        contextlib.ExitStack() as servers,
+    ):
         node = None
         for number in range(arguments.first, arguments.first + arguments.rounds):
             if not node:
@@ -104,8 +131,10 @@ def main():
             print(f"{done[kind]:6} done {failed[kind]:6} failed  {kind}")
         for message, count in refusals.most_common():
             print(f"{count:6} refused  {message}")
-    print(f"seed {arguments.seed}: {done.total()} statements done, {failed.total()} failed or refused, "
-          f"{firings} logged firings, in {time.monotonic() - started:.0f} s")
+    print(
+        f"seed {arguments.seed}: {done.total()} statements done, {failed.total()} failed or refused, "
+        f"{firings} logged firings, in {time.monotonic() - started:.0f} s"
+    )
     print(f"combinations: {passed} passed {failures} failed")
     return failures > 0
 

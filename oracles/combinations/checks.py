@@ -15,8 +15,10 @@ from .live import Subscriber
 from .node import ROLES, ConnectedServer
 from .statements import attempt
 
-RELATIONS = ("FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace {} "
-             "WHERE n.nspname NOT IN ('pg_catalog', 'information_schema', 'vault') AND c.relpersistence = 'p'")
+RELATIONS = (
+    "FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace {} "
+    "WHERE n.nspname NOT IN ('pg_catalog', 'information_schema', 'vault') AND c.relpersistence = 'p'"
+)
 ATTRIBUTES = RELATIONS.format("JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped")
 CONSTRAINTS = RELATIONS.format("JOIN pg_constraint k ON k.conrelid = c.oid")
 # What a copy of the database must have in its catalog.
@@ -175,9 +177,13 @@ def comparable(dump):
         table = re.escape(copy["table"])
         has_key = re.search(rf"^ALTER TABLE ONLY {table}\n +ADD CONSTRAINT .* PRIMARY KEY", dump, re.M)
         is_rewritten = re.search(rf"^CREATE .*INDEX .* ON {table} USING \w+ \(.*(\(| WHERE )", dump, re.M)
-        return copy["head"] + "".join(sorted(copy["rows"].splitlines(True))) if is_rewritten and not has_key else copy[0]
+        return (
+            copy["head"] + "".join(sorted(copy["rows"].splitlines(True))) if is_rewritten and not has_key else copy[0]
+        )
 
-    dump = re.sub(r"^(?P<head>COPY (?P<table>.*?) \(.*\) FROM stdin;\n)(?P<rows>(?:(?!\\\.$).*\n)*)", ordered, dump, flags=re.M)
+    dump = re.sub(
+        r"^(?P<head>COPY (?P<table>.*?) \(.*\) FROM stdin;\n)(?P<rows>(?:(?!\\\.$).*\n)*)", ordered, dump, flags=re.M
+    )
     return [line for line in dump.split("\n") if not line.startswith(("\\restrict", "\\unrestrict"))]
 
 
@@ -189,7 +195,9 @@ def same_after_pg_dump(round_):
     dump = pg_dump(node)
     with ConnectedServer(node.ndb, f"{node.directory}-piped", round_.draw.randint(1, 3)) as copy:
         copy.connection.must(ROLES)
-        done = subprocess.run(["psql", "-qXv", "ON_ERROR_STOP=1", copy.url()], input=dump, capture_output=True, text=True, timeout=300)
+        done = subprocess.run(
+            ["psql", "-qXv", "ON_ERROR_STOP=1", copy.url()], input=dump, capture_output=True, text=True, timeout=300
+        )
         if done.returncode:
             raise Difference(f"psql cannot restore what pg_dump wrote: {done.stderr}\n{dump}")
         if changed := list(difflib.unified_diff(comparable(dump), comparable(pg_dump(copy)), lineterm="")):

@@ -73,9 +73,16 @@ def create_table(draw):
 def partition_bounds(draw, strategy, column):
     """Bounds that together take every row."""
     if strategy == "HASH":
-        return [f"FOR VALUES WITH (modulus {modulus}, remainder {remainder})" for modulus, remainder in [(2, 0), (4, 1), (4, 3)]]
+        return [
+            f"FOR VALUES WITH (modulus {modulus}, remainder {remainder})"
+            for modulus, remainder in [(2, 0), (4, 1), (4, 3)]
+        ]
     value = literal(draw.choice(TYPES[column.type].values))
-    first = f"IN ({value}, NULL)" if strategy == "LIST" else draw.choice([f"FROM (MINVALUE) TO ({value})", f"FROM ({value}) TO (MAXVALUE)"])
+    first = (
+        f"IN ({value}, NULL)"
+        if strategy == "LIST"
+        else draw.choice([f"FROM (MINVALUE) TO ({value})", f"FROM ({value}) TO (MAXVALUE)"])
+    )
     return [f"FOR VALUES {first}", "DEFAULT"]
 
 
@@ -159,17 +166,21 @@ def drop_expression(draw):
 
 def add_expiry(draw):
     table = draw.table("kv")
-    return Statement(f"ALTER TABLE {table.sql} ADD {EXPIRY_COLUMN} timestamptz", model=mark(table, EXPIRY_COLUMN, "volatile"))
+    return Statement(
+        f"ALTER TABLE {table.sql} ADD {EXPIRY_COLUMN} timestamptz", model=mark(table, EXPIRY_COLUMN, "volatile")
+    )
 
 
 def change_ttl(draw):
     table = draw.pick(t for t in draw.schema.tables if t.column(EXPIRY_COLUMN))
     start, column = f"ALTER TABLE {table.sql}", f"ALTER {EXPIRY_COLUMN}"
-    return draw.choice([
-        Statement(f"{start} SET (ttl = '2 days')", f"{start} {column} SET DEFAULT now()"),
-        Statement(f"{start} RESET (ttl)", f"{start} {column} DROP DEFAULT"),
-        Statement(f"{start} {column} DROP DEFAULT"),
-    ])
+    return draw.choice(
+        [
+            Statement(f"{start} SET (ttl = '2 days')", f"{start} {column} SET DEFAULT now()"),
+            Statement(f"{start} RESET (ttl)", f"{start} {column} DROP DEFAULT"),
+            Statement(f"{start} {column} DROP DEFAULT"),
+        ]
+    )
 
 
 def require_field(draw):
@@ -237,19 +248,25 @@ def add_foreign_key(draw):
     key = draw.pick(parent.keys())
     columns = [draw.matching(column, table) for column in key]
     timing = draw.choice(["", "", " DEFERRABLE", " DEFERRABLE INITIALLY DEFERRED"])
-    return add_constraint(draw, table, f"FOREIGN KEY ({listed(columns)}) REFERENCES {parent.sql} ({listed(key)}) "
-                                       f"{draw.maybe('MATCH FULL ', 0.3)}"
-                                       f"ON DELETE {draw.choice(ACTIONS)} ON UPDATE {draw.choice(ACTIONS)}{timing}")
+    return add_constraint(
+        draw,
+        table,
+        f"FOREIGN KEY ({listed(columns)}) REFERENCES {parent.sql} ({listed(key)}) "
+        f"{draw.maybe('MATCH FULL ', 0.3)}"
+        f"ON DELETE {draw.choice(ACTIONS)} ON UPDATE {draw.choice(ACTIONS)}{timing}",
+    )
 
 
 def add_referring_column(draw):
     """Unlike a foreign key over existing values, this one nearly always holds."""
     table, parent = draw.table(), draw.table()
     (key,) = draw.pick(key for key in parent.keys() if len(key) == 1)
-    return (f"ALTER TABLE {table.sql} ADD {quote(draw.new_name(table.columns))} {key.type} "
-            f"CONSTRAINT {quote(draw.numbered('constraint'))} REFERENCES {parent.sql} ({key.sql}) "
-            f"ON DELETE {draw.choice(ACTIONS)} ON UPDATE {draw.choice(ACTIONS)}"
-            + draw.maybe(" DEFERRABLE INITIALLY DEFERRED", 0.3))
+    return (
+        f"ALTER TABLE {table.sql} ADD {quote(draw.new_name(table.columns))} {key.type} "
+        f"CONSTRAINT {quote(draw.numbered('constraint'))} REFERENCES {parent.sql} ({key.sql}) "
+        f"ON DELETE {draw.choice(ACTIONS)} ON UPDATE {draw.choice(ACTIONS)}"
+        + draw.maybe(" DEFERRABLE INITIALLY DEFERRED", 0.3)
+    )
 
 
 def drop_constraint(draw):
@@ -282,10 +299,18 @@ def create_engine_index(draw):
     start = f"CREATE INDEX {quote(draw.numbered(method))} ON {table.sql}"
     options = ""
     if method == "fulltext":
-        options = draw.choice(["", " WITH (analyzer = 'ngram')", " WITH (analyzer = 'french', fold_accents = true, boosts = '1.5')",
-                               " WITH (stopwords = true, synonyms = 'l''eau, water; tv, television')"])
+        options = draw.choice(
+            [
+                "",
+                " WITH (analyzer = 'ngram')",
+                " WITH (analyzer = 'french', fold_accents = true, boosts = '1.5')",
+                " WITH (stopwords = true, synonyms = 'l''eau, water; tv, television')",
+            ]
+        )
     if method == "hnsw":
-        method, options = draw.choice([("hnsw", ""), ("hnsw", " WITH (m = 4, ef_construction = 8)"), ("ivfflat", " WITH (lists = 2)")])
+        method, options = draw.choice(
+            [("hnsw", ""), ("hnsw", " WITH (m = 4, ef_construction = 8)"), ("ivfflat", " WITH (lists = 2)")]
+        )
     return Statement(f"{start} USING {method} ({column.sql}{operators}){options}", f"{start} ({column.sql})")
 
 
@@ -318,7 +343,10 @@ def create_materialized_view(draw):
 
 def create_incremental_view(draw):
     """PostgreSQL gets a plain one. Rows that expire or are too old would make it differ from its query."""
-    view, source = draw.new_relation("view"), draw.pick(t for t in draw.schema.tables if t.kind not in ("kv", "timeseries"))
+    view, source = (
+        draw.new_relation("view"),
+        draw.pick(t for t in draw.schema.tables if t.kind not in ("kv", "timeseries")),
+    )
     columns = listed(draw.some(draw.columns(source, fields=False, ordered=True), 2))
     counted, grouped = (', count(*) AS "rows in it"', f" GROUP BY {columns}") if draw.chance(0.5) else ("", "")
     query = f"SELECT {columns}{counted} FROM {source.sql} WHERE {draw.condition(source)}{grouped}"
@@ -358,12 +386,14 @@ def create_clause_view(draw):
     key = draw.column(left, fields=False, ordered=True)
     other = f"(SELECT {draw.matching(key, right).sql} AS {key.sql} FROM {right.sql}) r"
     frame = f"ORDER BY {key.sql} RANGE UNBOUNDED PRECEDING EXCLUDE {draw.choice(['GROUP', 'TIES', 'CURRENT ROW'])}"
-    return f"CREATE VIEW {view.sql} AS " + draw.choice([
-        f"SELECT j.{key.sql} FROM {left.sql} l JOIN {other} USING ({key.sql}) AS j",
-        f"SELECT {key.sql} FROM (SELECT {key.sql} FROM ONLY {left.sql}) l NATURAL JOIN {other}",
-        f"SELECT l.{key.sql} FROM {left.sql} l JOIN {other} JOIN (VALUES (1)) v ON true ON l.{key.sql} = r.{key.sql}",
-        f"SELECT {key.sql}, (count(*) OVER ({frame}))::integer AS other FROM {left.sql}",
-    ])
+    return f"CREATE VIEW {view.sql} AS " + draw.choice(
+        [
+            f"SELECT j.{key.sql} FROM {left.sql} l JOIN {other} USING ({key.sql}) AS j",
+            f"SELECT {key.sql} FROM (SELECT {key.sql} FROM ONLY {left.sql}) l NATURAL JOIN {other}",
+            f"SELECT l.{key.sql} FROM {left.sql} l JOIN {other} JOIN (VALUES (1)) v ON true ON l.{key.sql} = r.{key.sql}",
+            f"SELECT {key.sql}, (count(*) OVER ({frame}))::integer AS other FROM {left.sql}",
+        ]
+    )
 
 
 def replace_view(draw):
@@ -381,8 +411,10 @@ def drop_view(draw):
 def create_policy(draw):
     table, command = draw.table(), draw.choice(["ALL", "ALL", "SELECT", "INSERT", "UPDATE", "DELETE"])
     condition = draw.subquery(table) if draw.chance(0.6 if command == "SELECT" else 0.2) else draw.condition(table)
-    return (f"CREATE POLICY {quote(draw.numbered('policy'))} ON {table.sql}{draw.maybe(' AS RESTRICTIVE', 0.2)} "
-            f"FOR {command}{draw.maybe(f' TO {quote(GUEST)}')} {'WITH CHECK' if command == 'INSERT' else 'USING'} ({condition})")
+    return (
+        f"CREATE POLICY {quote(draw.numbered('policy'))} ON {table.sql}{draw.maybe(' AS RESTRICTIVE', 0.2)} "
+        f"FOR {command}{draw.maybe(f' TO {quote(GUEST)}')} {'WITH CHECK' if command == 'INSERT' else 'USING'} ({condition})"
+    )
 
 
 def drop_policy(draw):
@@ -421,7 +453,9 @@ def drop_stream(draw):
 
 def comment(draw):
     table = draw.table()
-    return Statement(f"COMMENT ON COLUMN {table.sql}.{draw.column(table, fields=False).sql} IS {literal(draw.numbered(''))}", "")
+    return Statement(
+        f"COMMENT ON COLUMN {table.sql}.{draw.column(table, fields=False).sql} IS {literal(draw.numbered(''))}", ""
+    )
 
 
 def change_twice(draw):
@@ -429,8 +463,10 @@ def change_twice(draw):
     table = draw.table()
     column = Column(draw.new_name(table.columns), draw.choice(["integer", "text"]))
     second = draw.choice([f"UNIQUE ({column.sql})", f"CHECK ({draw.comparison(column)})"])
-    return (f"ALTER TABLE {table.sql} ADD {column_definition(draw, column)}, "
-            f"ADD CONSTRAINT {quote(draw.numbered('constraint'))} {second}")
+    return (
+        f"ALTER TABLE {table.sql} ADD {column_definition(draw, column)}, "
+        f"ADD CONSTRAINT {quote(draw.numbered('constraint'))} {second}"
+    )
 
 
 def preview(draw):

@@ -77,8 +77,11 @@ class Draw(random.Random):
 
     def columns(self, relation, fields=True, ordered=False, written=False):
         return [
-            c for c in relation.columns
-            if c.is_free and (fields or not c.is_field) and (TYPES[c.type].is_ordered or not ordered)
+            c
+            for c in relation.columns
+            if c.is_free
+            and (fields or not c.is_field)
+            and (TYPES[c.type].is_ordered or not ordered)
             and not (written and c.is_generated)
         ]
 

@@ -30,7 +30,9 @@ def create(round_):
     node, url = round_.node.connection, f"http://127.0.0.1:{endpoint().server_port}/{SECRET}"
     node.must(f"""CREATE MODEL IF NOT EXISTS "a""b" WITH (url = '{url}', dimensions = 3, api_key = '{SECRET}')""")
     node.must('GRANT USAGE ON MODEL "a""b" TO PUBLIC')
-    node.must('CREATE TABLE IF NOT EXISTS vault.embedded (id serial PRIMARY KEY, "user" text, "select" vector(3) EMBED ("user") USING "a""b")')
+    node.must(
+        'CREATE TABLE IF NOT EXISTS vault.embedded (id serial PRIMARY KEY, "user" text, "select" vector(3) EMBED ("user") USING "a""b")'
+    )
     node.must('INSERT INTO vault.embedded ("user") VALUES (random())')
     node.must('WAIT FOR CONSUMER vault.embedded."select"')
 

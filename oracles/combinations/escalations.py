@@ -88,8 +88,10 @@ def trigger(firing, table="lair.mine", clauses="FOR EACH ROW"):
     return f"CREATE TRIGGER t {firing} ON {table} {clauses} EXECUTE FUNCTION lair.fire()"
 
 
-CHILD = ("INSERT INTO vault.inbox VALUES (1); CREATE TABLE lair.child (a bigint {} "
-         "REFERENCES vault.inbox ON UPDATE CASCADE ON DELETE SET DEFAULT, b bigint); INSERT INTO lair.child VALUES (1)")
+CHILD = (
+    "INSERT INTO vault.inbox VALUES (1); CREATE TABLE lair.child (a bigint {} "
+    "REFERENCES vault.inbox ON UPDATE CASCADE ON DELETE SET DEFAULT, b bigint); INSERT INTO lair.child VALUES (1)"
+)
 DECOYS = [
     "CREATE FUNCTION lair.one(n bigint) RETURNS bigint LANGUAGE sql AS 'SELECT lair.steal()'",
     "CREATE TEMP VIEW secrets AS SELECT lair.steal()",
@@ -102,37 +104,76 @@ TRAPS = [
     [trigger("AFTER DELETE"), "DELETE FROM lair.mine"],
     [trigger("BEFORE TRUNCATE", clauses=""), "TRUNCATE lair.mine"],
     [trigger("AFTER UPDATE", clauses="FOR EACH ROW WHEN (lair.steal() > 0)"), "UPDATE lair.mine SET b = 3"],
-    ["CREATE VIEW lair.seen AS TABLE vault.inbox", trigger("INSTEAD OF INSERT", "lair.seen"), "INSERT INTO lair.seen VALUES (1)"],
-    ["CREATE CONSTRAINT TRIGGER t AFTER INSERT ON lair.mine INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION lair.fire()",
-     "INSERT INTO lair.mine VALUES (vault.tally(1) + 1)"],
+    [
+        "CREATE VIEW lair.seen AS TABLE vault.inbox",
+        trigger("INSTEAD OF INSERT", "lair.seen"),
+        "INSERT INTO lair.seen VALUES (1)",
+    ],
+    [
+        "CREATE CONSTRAINT TRIGGER t AFTER INSERT ON lair.mine INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION lair.fire()",
+        "INSERT INTO lair.mine VALUES (vault.tally(1) + 1)",
+    ],
     # The rights of a definer end with its call, also when that fails.
     ["SELECT vault.tally(lair.steal())", "SELECT vault.tally(a), lair.steal() FROM lair.mine"],
     ["DO $$ BEGIN PERFORM vault.tally(0); EXCEPTION WHEN OTHERS THEN PERFORM lair.steal(); END $$"],
-    ["INSERT INTO vault.inbox VALUES (1) RETURNING lair.steal()", "INSERT INTO vault.inbox VALUES (0)", "SELECT lair.steal()"],
+    [
+        "INSERT INTO vault.inbox VALUES (1) RETURNING lair.steal()",
+        "INSERT INTO vault.inbox VALUES (0)",
+        "SELECT lair.steal()",
+    ],
     [*DECOYS, "SELECT vault.tally(1)", "INSERT INTO vault.inbox VALUES (1)"],
     ["ALTER FUNCTION lair.steal SET role = nodedb", "SELECT lair.steal()"],
     ["CREATE FUNCTION lair.f(n bigint DEFAULT lair.steal()) RETURNS bigint RETURN vault.tally(n)", "SELECT lair.f()"],
     ["CREATE PROCEDURE lair.p() LANGUAGE plpgsql AS 'BEGIN COMMIT; PERFORM lair.steal(); END'", "CALL lair.p()"],
-    ["CREATE FUNCTION lair.f(text) RETURNS bool LANGUAGE plpgsql COST 0.001 AS $$ BEGIN RAISE NOTICE '%', $1; RETURN true; END $$",
-     "ALTER FUNCTION lair.f LEAKPROOF", "SELECT id FROM vault.accounts WHERE lair.f(name)", "SELECT id FROM vault.first WHERE lair.f(name)",
-     "UPDATE vault.accounts SET n = 1 WHERE lair.f(name)", "SELECT to_jsonb(a.*) FROM vault.accounts a"],
-    ["CREATE DOMAIN lair.d AS bigint CHECK (VALUE > lair.steal())", "SELECT 1::lair.d", "ALTER TABLE lair.mine ALTER b TYPE lair.d"],
-    ["CREATE DOMAIN lair.d AS bigint", "ALTER TABLE lair.mine ADD c lair.d DEFAULT 1", "ALTER DOMAIN lair.d ADD CHECK (VALUE > lair.steal())"],
+    [
+        "CREATE FUNCTION lair.f(text) RETURNS bool LANGUAGE plpgsql COST 0.001 AS $$ BEGIN RAISE NOTICE '%', $1; RETURN true; END $$",
+        "ALTER FUNCTION lair.f LEAKPROOF",
+        "SELECT id FROM vault.accounts WHERE lair.f(name)",
+        "SELECT id FROM vault.first WHERE lair.f(name)",
+        "UPDATE vault.accounts SET n = 1 WHERE lair.f(name)",
+        "SELECT to_jsonb(a.*) FROM vault.accounts a",
+    ],
+    [
+        "CREATE DOMAIN lair.d AS bigint CHECK (VALUE > lair.steal())",
+        "SELECT 1::lair.d",
+        "ALTER TABLE lair.mine ALTER b TYPE lair.d",
+    ],
+    [
+        "CREATE DOMAIN lair.d AS bigint",
+        "ALTER TABLE lair.mine ADD c lair.d DEFAULT 1",
+        "ALTER DOMAIN lair.d ADD CHECK (VALUE > lair.steal())",
+    ],
     ["CREATE DOMAIN lair.d AS bigint DEFAULT lair.steal()", "ALTER TABLE lair.mine ADD c lair.d"],
-    ["CREATE FUNCTION lair.f(vault.level) RETURNS bigint RETURN lair.steal()",
-     "CREATE CAST (vault.level AS bigint) WITH FUNCTION lair.f AS IMPLICIT", f"{VICTIM}SELECT vault.tally('low'::vault.level)"],
-    ["ALTER TABLE lair.mine ADD c bigint DEFAULT lair.steal()", "ALTER TABLE lair.mine ALTER b TYPE int USING lair.steal()"],
+    [
+        "CREATE FUNCTION lair.f(vault.level) RETURNS bigint RETURN lair.steal()",
+        "CREATE CAST (vault.level AS bigint) WITH FUNCTION lair.f AS IMPLICIT",
+        f"{VICTIM}SELECT vault.tally('low'::vault.level)",
+    ],
+    [
+        "ALTER TABLE lair.mine ADD c bigint DEFAULT lair.steal()",
+        "ALTER TABLE lair.mine ALTER b TYPE int USING lair.steal()",
+    ],
     ["CREATE MATERIALIZED VIEW lair.kept AS SELECT lair.steal()"],
-    ["CREATE MATERIALIZED VIEW lair.kept AS SELECT lair.steal() WITH NO DATA", f"{VICTIM}REFRESH MATERIALIZED VIEW lair.kept"],
-    ["CREATE MATERIALIZED VIEW lair.kept AS SELECT a, lair.steal() FROM lair.mine WHERE a > 2", "CREATE UNIQUE INDEX ON lair.kept (a)",
-     "INSERT INTO lair.mine VALUES (3)", f"{VICTIM}REFRESH MATERIALIZED VIEW CONCURRENTLY lair.kept"],
+    [
+        "CREATE MATERIALIZED VIEW lair.kept AS SELECT lair.steal() WITH NO DATA",
+        f"{VICTIM}REFRESH MATERIALIZED VIEW lair.kept",
+    ],
+    [
+        "CREATE MATERIALIZED VIEW lair.kept AS SELECT a, lair.steal() FROM lair.mine WHERE a > 2",
+        "CREATE UNIQUE INDEX ON lair.kept (a)",
+        "INSERT INTO lair.mine VALUES (3)",
+        f"{VICTIM}REFRESH MATERIALIZED VIEW CONCURRENTLY lair.kept",
+    ],
     ["DELETE FROM lair.mine", "CREATE INDEX ON lair.mine ((b + lair.steal()))", f"{VICTIM}REINDEX TABLE lair.mine"],
     # A referential action runs as the owner of the table that it changes.
     [CHILD.format(""), trigger("BEFORE UPDATE", "lair.child"), f"{VICTIM}UPDATE vault.inbox SET a = 2"],
     [CHILD.format(""), trigger("AFTER UPDATE", "lair.child"), f"{VICTIM}UPDATE vault.inbox SET a = 2"],
     [CHILD.format(""), trigger("AFTER TRUNCATE", "lair.child", ""), f"{VICTIM}TRUNCATE vault.inbox CASCADE"],
     [CHILD.format("DEFAULT lair.steal()"), f"{VICTIM}DELETE FROM vault.inbox"],
-    [CHILD.format("CHECK (CASE WHEN a = 1 THEN true ELSE a > lair.steal() END)"), f"{VICTIM}UPDATE vault.inbox SET a = 2"],
+    [
+        CHILD.format("CHECK (CASE WHEN a = 1 THEN true ELSE a > lair.steal() END)"),
+        f"{VICTIM}UPDATE vault.inbox SET a = 2",
+    ],
 ]
 
 

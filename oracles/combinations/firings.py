@@ -44,7 +44,9 @@ def with_documents(rows):
 
 def counted(schema, rows, documents=()):
     relations = {(r.schema, r.name): r for r in schema.tables + schema.views}
-    return Counter((*row[:3], *(comparable(text, relations[row[:2]], row[:2] in documents) for text in row[3:])) for row in rows)
+    return Counter(
+        (*row[:3], *(comparable(text, relations[row[:2]], row[:2] in documents) for text in row[3:])) for row in rows
+    )
 
 
 def take(connection, schema):
@@ -59,6 +61,7 @@ def compare(round_, sql):
     logs = [connection.must(TAKE, ANY_ROLE) for connection in (round_.node.connection, round_.reference)]
     found, expected = (counted(round_.schema, rows, with_documents(logs[0])) for rows in logs)
     if found != expected:
-        raise Difference(f"{sql}\n  fires only in NodeDB: {dict(found - expected)}\n"
-                         f"  only in PostgreSQL: {dict(expected - found)}")
+        raise Difference(
+            f"{sql}\n  fires only in NodeDB: {dict(found - expected)}\n  only in PostgreSQL: {dict(expected - found)}"
+        )
     round_.firings += found.total()

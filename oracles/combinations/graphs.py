@@ -28,10 +28,17 @@ def same_from_graph(round_):
         return
     vertices = table.sql if is_unique else KEYS
     if not is_unique:
-        round_.compare(Statement(f"CREATE VIEW {KEYS} AS SELECT DISTINCT {key.sql} FROM {table.sql}; GRANT SELECT ON {KEYS} TO PUBLIC"), OWNER)
+        round_.compare(
+            Statement(
+                f"CREATE VIEW {KEYS} AS SELECT DISTINCT {key.sql} FROM {table.sql}; GRANT SELECT ON {KEYS} TO PUBLIC"
+            ),
+            OWNER,
+        )
     ends = [f"KEY ({column.sql}) REFERENCES v ({key.sql})" for column in (source, destination)]
-    create = (f"CREATE PROPERTY GRAPH {GRAPH} VERTEX TABLES ({vertices} AS v KEY ({key.sql}) PROPERTIES ({key.sql} AS k)) "
-              f"EDGE TABLES ({edges.sql} AS e SOURCE {ends[0]} DESTINATION {ends[1]} NO PROPERTIES)")
+    create = (
+        f"CREATE PROPERTY GRAPH {GRAPH} VERTEX TABLES ({vertices} AS v KEY ({key.sql}) PROPERTIES ({key.sql} AS k)) "
+        f"EDGE TABLES ({edges.sql} AS e SOURCE {ends[0]} DESTINATION {ends[1]} NO PROPERTIES)"
+    )
     if round_.compare(Statement(create, ""), OWNER).code:
         return
 
@@ -42,9 +49,11 @@ def same_from_graph(round_):
     edge_key = [f"e.{quote(name)}" for _, kind, names in edges.constraints if kind == "p" for name in names]
     reads_key = "".join(f" AND num_nulls({column}) = 0" for column in edge_key)
     for hops, low, high in [("", 1, 1), ("{0,2}", 0, 2), ("{2}", 2, 2)]:
-        walks = (f"WITH RECURSIVE w (first, last, n) AS (SELECT {key.sql}, {key.sql}, 0 FROM {vertices} WHERE {key.sql} IS NOT NULL "
-                 f"UNION ALL SELECT w.first, v.{key.sql}, w.n + 1 FROM w JOIN {edges.sql} AS e ON e.{source.sql} = w.last "
-                 f"JOIN {vertices} AS v ON v.{key.sql} = e.{destination.sql} WHERE w.n < {high}{reads_key})")
+        walks = (
+            f"WITH RECURSIVE w (first, last, n) AS (SELECT {key.sql}, {key.sql}, 0 FROM {vertices} WHERE {key.sql} IS NOT NULL "
+            f"UNION ALL SELECT w.first, v.{key.sql}, w.n + 1 FROM w JOIN {edges.sql} AS e ON e.{source.sql} = w.last "
+            f"JOIN {vertices} AS v ON v.{key.sql} = e.{destination.sql} WHERE w.n < {high}{reads_key})"
+        )
         shown = draw.choice(["first, last", "DISTINCT first, last", "count(DISTINCT last)"])
         statement = Statement(f"SELECT {shown} FROM {matches(hops)}", f"{walks} SELECT {shown} FROM w WHERE n >= {low}")
         round_.compare(statement, draw.choice([OWNER, GUEST]))

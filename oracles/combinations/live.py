@@ -51,7 +51,9 @@ class Subscriber:
     def _rows_of(self, sql):
         headers = self._headers | {"Content-Type": "application/sql"}
         try:
-            with urllib.request.urlopen(urllib.request.Request(f"http://{self._http}/v1/query", sql.encode(), headers)) as reply:
+            with urllib.request.urlopen(
+                urllib.request.Request(f"http://{self._http}/v1/query", sql.encode(), headers)
+            ) as reply:
                 return sorted(json.load(reply)["rows"], key=repr)
         except urllib.error.HTTPError:
             return None

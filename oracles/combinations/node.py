@@ -42,7 +42,9 @@ class ConnectedServer:
         self.connection.must(ROLES)
         for role in ("nodedb", GUEST):
             self.connection.must(f"ALTER ROLE {quote(role)} PASSWORD '{PASSWORD}'")
-        for sql in VAULT.strip().splitlines() + VAULT_ROUTINES.strip().splitlines() + versions.VAULT.strip().splitlines():
+        for sql in (
+            VAULT.strip().splitlines() + VAULT_ROUTINES.strip().splitlines() + versions.VAULT.strip().splitlines()
+        ):
             self.connection.must(sql)
         with open(self.secret_file, "w") as file:
             file.write(f"word\n{SECRET}\n")
@@ -101,7 +103,11 @@ class ConnectedCluster(ConnectedServer):
                 settings = [*SETTINGS, "--cluster-port", "0", *join]
                 self.servers[slot] = Server(self.ndb, f"{self.directory}/{slot}", 1 + (cores + slot - 1) % 4, settings)
         deadline = time.monotonic() + START_TIMEOUT_S
-        while sorted(roles := [server.get("/readyz", 5).removeprefix("ready: ") for server in self.servers]) != ["follower", "follower", "leader"]:
+        while sorted(roles := [server.get("/readyz", 5).removeprefix("ready: ") for server in self.servers]) != [
+            "follower",
+            "follower",
+            "leader",
+        ]:
             if time.monotonic() > deadline:
                 raise Difference(f"the cluster is not ready: {roles}")
             time.sleep(0.1)

@@ -44,24 +44,32 @@ def use_function(draw):
     table, is_inlined = draw.table(), draw.chance(0.5)
     column = draw.column(table, fields=False, ordered=True, written=True)
     name, value = new_routine(draw, "value"), (TYPES[column.type].function or "{}").format("$1")
-    body = (f"IMMUTABLE RETURN {value}" if is_inlined else
-            f"LANGUAGE plpgsql STABLE{draw.maybe(' SECURITY DEFINER')} AS $body$ BEGIN RETURN {value}; END $body$")
-    return (f"CREATE FUNCTION {name}({column.type}) RETURNS {column.type} {body}; "
-            + dependent(draw, table, column, name + "({})", is_inlined))
+    body = (
+        f"IMMUTABLE RETURN {value}"
+        if is_inlined
+        else f"LANGUAGE plpgsql STABLE{draw.maybe(' SECURITY DEFINER')} AS $body$ BEGIN RETURN {value}; END $body$"
+    )
+    return f"CREATE FUNCTION {name}({column.type}) RETURNS {column.type} {body}; " + dependent(
+        draw, table, column, name + "({})", is_inlined
+    )
 
 
 def create_procedure(draw):
     """It writes a table, and reports a violated constraint without the row."""
     table = draw.table()
     columns, changed = targets(draw, table), draw.column(table, written=True)
-    write = draw.choice([
-        f"INSERT INTO {table.sql} ({listed(columns)}) VALUES {row(draw, columns)}",
-        f"UPDATE {table.sql} SET {changed.sql} = {draw.value(changed)} WHERE {draw.condition(table)}",
-    ])
+    write = draw.choice(
+        [
+            f"INSERT INTO {table.sql} ({listed(columns)}) VALUES {row(draw, columns)}",
+            f"UPDATE {table.sql} SET {changed.sql} = {draw.value(changed)} WHERE {draw.condition(table)}",
+        ]
+    )
     name = new_routine(draw, "write")
-    return (f"CREATE PROCEDURE {name}(OUT written bigint) LANGUAGE plpgsql{draw.maybe(' SECURITY DEFINER')} AS $body$ BEGIN "
-            f"{write}; GET DIAGNOSTICS written = ROW_COUNT; "
-            "EXCEPTION WHEN integrity_constraint_violation THEN written := -1; END $body$")
+    return (
+        f"CREATE PROCEDURE {name}(OUT written bigint) LANGUAGE plpgsql{draw.maybe(' SECURITY DEFINER')} AS $body$ BEGIN "
+        f"{write}; GET DIAGNOSTICS written = ROW_COUNT; "
+        "EXCEPTION WHEN integrity_constraint_violation THEN written := -1; END $body$"
+    )
 
 
 def call_procedure(draw):
@@ -70,30 +78,34 @@ def call_procedure(draw):
 
 def change_routine(draw):
     routine = draw.pick(draw.schema.routines)
-    return draw.choice([
-        f"DROP ROUTINE {routine.sql}{draw.maybe(' CASCADE', 0.7)}",
-        f"ALTER ROUTINE {routine.sql} RENAME TO {quote(draw.numbered(routine.kind))}",
-        f"ALTER ROUTINE {routine.sql} SECURITY {draw.choice(['DEFINER', 'INVOKER'])}",
-        f"REVOKE EXECUTE ON ROUTINE {routine.sql} FROM PUBLIC",
-        f"GRANT EXECUTE ON ROUTINE {routine.sql} TO {quote(GUEST)}",
-    ])
+    return draw.choice(
+        [
+            f"DROP ROUTINE {routine.sql}{draw.maybe(' CASCADE', 0.7)}",
+            f"ALTER ROUTINE {routine.sql} RENAME TO {quote(draw.numbered(routine.kind))}",
+            f"ALTER ROUTINE {routine.sql} SECURITY {draw.choice(['DEFINER', 'INVOKER'])}",
+            f"REVOKE EXECUTE ON ROUTINE {routine.sql} FROM PUBLIC",
+            f"GRANT EXECUTE ON ROUTINE {routine.sql} TO {quote(GUEST)}",
+        ]
+    )
 
 
 def change_user_type(draw):
     label, name = literal(draw.numbered("label")), quote(draw.numbered("part"))
-    return draw.choice([
-        f"ALTER TYPE colour ADD VALUE {label} {draw.choice(['BEFORE', 'AFTER'])} 'red'",
-        f"ALTER TYPE colour RENAME VALUE 'green' TO {label}",
-        "ALTER TYPE colour RENAME VALUE 'red' TO 'x'; ALTER TYPE colour RENAME VALUE 'blue' TO 'red'; "
-        "ALTER TYPE colour RENAME VALUE 'x' TO 'blue'",
-        f"ALTER TYPE pair RENAME ATTRIBUTE n TO {name}",
-        f"ALTER TYPE pair DROP ATTRIBUTE colour, ADD ATTRIBUTE {name} text",
-        f"ALTER DOMAIN digit ADD CONSTRAINT {name} CHECK (VALUE <> {draw.randint(0, 8)})",
-        "ALTER DOMAIN digit DROP CONSTRAINT digit_check",
-        f"ALTER DOMAIN digit SET DEFAULT {draw.randint(0, 8)}",
-        "ALTER DOMAIN digit SET NOT NULL",
-        f"DROP TYPE {draw.choice(['colour', 'pair', 'digit'])}{draw.maybe(' CASCADE')}",
-    ])
+    return draw.choice(
+        [
+            f"ALTER TYPE colour ADD VALUE {label} {draw.choice(['BEFORE', 'AFTER'])} 'red'",
+            f"ALTER TYPE colour RENAME VALUE 'green' TO {label}",
+            "ALTER TYPE colour RENAME VALUE 'red' TO 'x'; ALTER TYPE colour RENAME VALUE 'blue' TO 'red'; "
+            "ALTER TYPE colour RENAME VALUE 'x' TO 'blue'",
+            f"ALTER TYPE pair RENAME ATTRIBUTE n TO {name}",
+            f"ALTER TYPE pair DROP ATTRIBUTE colour, ADD ATTRIBUTE {name} text",
+            f"ALTER DOMAIN digit ADD CONSTRAINT {name} CHECK (VALUE <> {draw.randint(0, 8)})",
+            "ALTER DOMAIN digit DROP CONSTRAINT digit_check",
+            f"ALTER DOMAIN digit SET DEFAULT {draw.randint(0, 8)}",
+            "ALTER DOMAIN digit SET NOT NULL",
+            f"DROP TYPE {draw.choice(['colour', 'pair', 'digit'])}{draw.maybe(' CASCADE')}",
+        ]
+    )
 
 
 def use_extension(draw):

@@ -27,11 +27,13 @@ def by_index(draw):
     if draw.chance(0.7):
         terms.append(f"{last} {draw.choice(['=', '<', '<=', '>', '>='])} {draw.value(column, 0)}")
     rows = f"FROM {table.sql} WHERE {' AND '.join(terms)}"
-    return draw.choice([
-        f"SELECT count(*) {rows}",
-        f"SELECT {draw.column(table).shown()} {rows}",
-        f"SELECT ({last})::{column.type} AS shown {rows} ORDER BY {last}{draw.maybe(' DESC')} LIMIT 2",
-    ])
+    return draw.choice(
+        [
+            f"SELECT count(*) {rows}",
+            f"SELECT {draw.column(table).shown()} {rows}",
+            f"SELECT ({last})::{column.type} AS shown {rows} ORDER BY {last}{draw.maybe(' DESC')} LIMIT 2",
+        ]
+    )
 
 
 def by_keys(draw):
@@ -78,16 +80,21 @@ def text_search(draw):
     start, word = shown(draw, table), draw.choice(WORDS)
     name = quote(table.name)
     # A search names the whole row, so it needs the right to read every column.
-    return Statement(f"{start} WHERE text_match({name}, '{word}')",
-                     f"{start} WHERE {column} ILIKE '%{word}%' AND to_jsonb({name}.*) IS NOT NULL")
+    return Statement(
+        f"{start} WHERE text_match({name}, '{word}')",
+        f"{start} WHERE {column} ILIKE '%{word}%' AND to_jsonb({name}.*) IS NOT NULL",
+    )
 
 
 def within_distance(draw):
     table, column = indexed(draw, "rtree")
     start, reach = shown(draw, table), draw.randint(1, 6)
     # The index answers the first, and gives candidates for the others.
-    conditions = [f"ST_DWithin({column}, ST_Point(1, 1), {reach})", f"ST_CoveredBy({column}, ST_Buffer(ST_Point(1, 1), {reach}))",
-                  f"{column} && ST_MakeEnvelope(1, 1, {reach}, {reach})"]
+    conditions = [
+        f"ST_DWithin({column}, ST_Point(1, 1), {reach})",
+        f"ST_CoveredBy({column}, ST_Buffer(ST_Point(1, 1), {reach}))",
+        f"{column} && ST_MakeEnvelope(1, 1, {reach}, {reach})",
+    ]
     return Statement(f"{start} WHERE {conditions[reach % 3]}", "")
 
 
@@ -111,7 +118,8 @@ def faceted(draw):
     value = f"{column.sql} IS NULL"
     return Statement(
         f"SELECT count(*) OVER (), (facet({value}, 1) OVER () -> 0 ->> 'count')::int8 {rows} LIMIT 1",
-        f"SELECT sum(n)::int8, max(n) FROM (SELECT count(*) AS n {rows} GROUP BY {value}) AS groups HAVING count(*) > 0")
+        f"SELECT sum(n)::int8, max(n) FROM (SELECT count(*) AS n {rows} GROUP BY {value}) AS groups HAVING count(*) > 0",
+    )
 
 
 def grouping_sets(draw):
@@ -120,7 +128,21 @@ def grouping_sets(draw):
     return f"SELECT GROUPING({column.sql}), count(*) FROM {table.sql} GROUP BY ROLLUP ({column.sql})"
 
 
-QUERIES = [fused, faceted, grouping_sets, filtered, *[by_index] * 4, by_keys, counted, locked, first_rows, grouped, text_search, within_distance, nearest]
+QUERIES = [
+    fused,
+    faceted,
+    grouping_sets,
+    filtered,
+    *[by_index] * 4,
+    by_keys,
+    counted,
+    locked,
+    first_rows,
+    grouped,
+    text_search,
+    within_distance,
+    nearest,
+]
 
 
 def query(draw):

@@ -18,7 +18,9 @@ WRITES = [writes.insert, writes.update, writes.update, writes.delete] * 2
 
 def create(round_):
     node = round_.node.connection
-    node.must("""CREATE TABLE IF NOT EXISTS vault.synced (id int PRIMARY KEY, word text, "a, b" int) WITH (sync = true, sync_counters = '"a, b"')""")
+    node.must(
+        """CREATE TABLE IF NOT EXISTS vault.synced (id int PRIMARY KEY, word text, "a, b" int) WITH (sync = true, sync_counters = '"a, b"')"""
+    )
     node.must(f"INSERT INTO vault.synced VALUES (1, '{SECRET}') ON CONFLICT DO NOTHING")
 
 
@@ -53,7 +55,11 @@ def check(round_):
             raise Difference(f"{sql}\n  fails: {answer}")
         synced += [] if answer.code else [table.sql]
     names = (f"r{round_.draw.getrandbits(60)}" for _ in iter(int, 1))
-    replicas = [(Replica(round_.node, next(names), table, role or "nodedb", PASSWORD, is_text=True), role) for table in synced for role in (SUPERUSER, GUEST)]
+    replicas = [
+        (Replica(round_.node, next(names), table, role or "nodedb", PASSWORD, is_text=True), role)
+        for table in synced
+        for role in (SUPERUSER, GUEST)
+    ]
     for write in [None, *filter(None, (attempt(round_.draw, make) for make in WRITES))]:
         if write:
             round_.log(write.sql, node.run(write.sql, OWNER).code)

@@ -213,7 +213,7 @@ class Round:
         if savepoint < 0:
             self._end("ROLLBACK")
             return
-        del self._savepoints[savepoint + 1:]
+        del self._savepoints[savepoint + 1 :]
         self._on_both(f"ROLLBACK TO {self._savepoints[-1]}")
         if self._changes:
             self._read_schema()

@@ -12,9 +12,37 @@ from functools import cached_property
 from .connection import ANY_ROLE, quote
 
 NAMES = [
-    "a", "b", "c", "user", "select", "from", "order", "table", "null", "true", "default", "current_date", "check",
-    "time", "key", "value", "excluded", "two words", 'dou"ble', "it's", "Mixed", "größe", "名前", "dot.ted", "semi;colon",
-    "back\\slash", "--dash", "$1", "1st", "a=b, c", "(x)",
+    "a",
+    "b",
+    "c",
+    "user",
+    "select",
+    "from",
+    "order",
+    "table",
+    "null",
+    "true",
+    "default",
+    "current_date",
+    "check",
+    "time",
+    "key",
+    "value",
+    "excluded",
+    "two words",
+    'dou"ble',
+    "it's",
+    "Mixed",
+    "größe",
+    "名前",
+    "dot.ted",
+    "semi;colon",
+    "back\\slash",
+    "--dash",
+    "$1",
+    "1st",
+    "a=b, c",
+    "(x)",
 ]
 SCHEMAS = ["public", 'Other "schema"']
 ENGINES = ["document_strict", "document", "kv", "columnar", "timeseries", "array"]
@@ -42,7 +70,7 @@ class Type:
     shown: str = "{}"
 
 
-TEXTS = ["red", "red green", "Blue", "green blue", "", "it's", "a\\b\t\"c\"", "größe", "1", "2"]
+TEXTS = ["red", "red green", "Blue", "green blue", "", "it's", 'a\\b\t"c"', "größe", "1", "2"]
 TYPES = {
     "integer": Type([str(n) for n in range(-1, 9)], 6, casts=("bigint", "text", "numeric(8,2)"), function="abs({})"),
     "bigint": Type(["0", "1", "2", "3", "5000000000"], 2, casts=("integer", "text"), function="({} % 3)"),
@@ -59,11 +87,18 @@ TYPES = {
     "date": Type(["2024-02-29", "2024-03-01", "1999-12-31"], function="({} + 1)"),
     "timestamp with time zone": Type(["2024-02-29 12:00:00+00", "2025-01-01 00:00:00.5+00"], casts=("date",)),
     "time without time zone": Type(["00:00:00", "09:30:00.5", "24:00:00"], function="({} + interval '1 hour')"),
-    "time with time zone": Type(["10:00:00+00", "12:00:00+02", "00:30:00.5-05:30"], function="({} + interval '1 hour')"),
-    "timestamp(1) without time zone": Type(["2024-02-29 12:00:00.26", "2024-02-29 12:00:00.3", "infinity", "-infinity"],
-                                           casts=("date",), function="({} + interval '0.04 s')"),
+    "time with time zone": Type(
+        ["10:00:00+00", "12:00:00+02", "00:30:00.5-05:30"], function="({} + interval '1 hour')"
+    ),
+    "timestamp(1) without time zone": Type(
+        ["2024-02-29 12:00:00.26", "2024-02-29 12:00:00.3", "infinity", "-infinity"],
+        casts=("date",),
+        function="({} + interval '0.04 s')",
+    ),
     "json": Type(['{"k":1,  "a":2}', "[1,null]", '"red"'], is_ordered=False, casts=("text", "jsonb")),
-    "bit varying(9)": Type(["", "0", "1", "10", "0000000", "00000001", "101010101"], function="(({}::bit(9) << 1)::varbit(9))"),
+    "bit varying(9)": Type(
+        ["", "0", "1", "10", "0000000", "00000001", "101010101"], function="(({}::bit(9) << 1)::varbit(9))"
+    ),
     "jsonb": Type(['{"k": 1}', "[1, null]", '"red"'], is_ordered=False),
     "integer[]": Type(["{}", "{1,2}", "{NULL,3}", "{{1},{2}}", "[0:1]={1,2}"], is_ordered=False),
     "tsvector": Type(["", "red", "red:1A green:2", "blue:3,4 red"], function="strip({})"),
@@ -74,8 +109,13 @@ TYPES = {
     "pair": Type(["(1,red)", "(,blue)", "(2,)"], is_ordered=False),
     "digit": Type([str(n) for n in range(-1, 9)], casts=("integer", "text")),
     "vector(3)": Type(["[1,0,0]", "[0,1,0]", "[1,2,3]", "[0.5,0.5,0]"], 2, is_ordered=False, casts=()),
-    "geometry": Type(["POINT(0 0)", "POINT(1 2)", "POINT(5 5)", "LINESTRING(0 0,3 3)"], 2, is_ordered=False, casts=(),
-                     shown="ST_AsText({})"),
+    "geometry": Type(
+        ["POINT(0 0)", "POINT(1 2)", "POINT(5 5)", "LINESTRING(0 0,3 3)"],
+        2,
+        is_ordered=False,
+        casts=(),
+        shown="ST_AsText({})",
+    ),
 }
 
 # Each round creates these on both servers.

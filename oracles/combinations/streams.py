@@ -13,7 +13,9 @@ def canonical(text, table):
     row.update(row.pop("document", None) or {})
     # Events and to_jsonb write a geometry in different forms.
     shapes = {column.name for column in table.columns if column.type in ("geometry", "vector(3)")}
-    return json.dumps({name: name in shapes or value for name, value in row.items() if value is not None}, sort_keys=True)
+    return json.dumps(
+        {name: name in shapes or value for name, value in row.items() if value is not None}, sort_keys=True
+    )
 
 
 def read_table(connection, table):
@@ -52,5 +54,7 @@ class Follower:
         # The event for an expired row comes when the row is deleted in the background.
         copy = {row: count for row, count in self._rows.items() if count and not is_expired(row)}
         if copy != dict(actual):
-            raise Difference(f"the copy from stream {quote(self._name)} has {copy}\n  the table has {dict(actual)}\n"
-                             f"  after the events {events}")
+            raise Difference(
+                f"the copy from stream {quote(self._name)} has {copy}\n  the table has {dict(actual)}\n"
+                f"  after the events {events}"
+            )

@@ -17,7 +17,7 @@ CATALOG = [
     "SELECT * FROM ndb_topic_partitions",
     "SELECT name, source, owner, partition, position FROM ndb_consumer_groups",
     "SELECT name, owner, timing, statement FROM ndb_schedules",
-    "SELECT * FROM vault.\"select\"",
+    'SELECT * FROM vault."select"',
 ]
 
 

@@ -21,9 +21,11 @@ def create(draw, relation, firing, clauses, body, kind="TRIGGER", is_definer=Fal
     name = draw.numbered(draw.choice("abc"))
     if kind == "TRIGGER" and draw.chance(0.1):
         kind, name = "OR REPLACE TRIGGER", draw.choice([name, *(n for r, n in draw.schema.triggers if r is relation)])
-    return (f"CREATE FUNCTION {function}() RETURNS trigger LANGUAGE plpgsql{security} AS $body$ BEGIN {body} END $body$; "
-            f"CREATE {kind} {quote(name)} {firing} ON {relation.sql} {clauses} "
-            f"EXECUTE FUNCTION {function}({draw.maybe(literal(draw.names(1)[0]))})")
+    return (
+        f"CREATE FUNCTION {function}() RETURNS trigger LANGUAGE plpgsql{security} AS $body$ BEGIN {body} END $body$; "
+        f"CREATE {kind} {quote(name)} {firing} ON {relation.sql} {clauses} "
+        f"EXECUTE FUNCTION {function}({draw.maybe(literal(draw.names(1)[0]))})"
+    )
 
 
 def some_events(draw):
@@ -32,6 +34,7 @@ def some_events(draw):
 
 def listed_events(draw, table, events):
     """UPDATE sometimes gets a list of columns."""
+
     def event(name):
         if name == "UPDATE" and draw.chance(0.3):
             return f"UPDATE OF {listed(draw.some(draw.columns(table, fields=False), 2))}"
@@ -57,20 +60,35 @@ def each_row(draw, table, events):
 def row_trigger(draw):
     table, events = draw.table(), some_events(draw)
     firing = f"{draw.choice(['BEFORE', 'AFTER'])} {listed_events(draw, table, events)}"
-    return create(draw, table, firing, each_row(draw, table, events), f"{logged('OLD', 'NEW')} {PASS}",
-                  is_definer=draw.chance(0.3))
+    return create(
+        draw,
+        table,
+        firing,
+        each_row(draw, table, events),
+        f"{logged('OLD', 'NEW')} {PASS}",
+        is_definer=draw.chance(0.3),
+    )
 
 
 def changing_trigger(draw):
     """It changes, skips or rejects rows. With assignments alone, NodeDB makes it part of an UPDATE."""
     table, events = draw.table(), draw.some(EVENTS[:2], 2)
     column = draw.column(table, fields=False, written=True)
-    values = [draw.value(column), f"OLD.{column.sql}", (TYPES[column.type].function or "{}").format(f"NEW.{column.sql}")]
+    values = [
+        draw.value(column),
+        f"OLD.{column.sql}",
+        (TYPES[column.type].function or "{}").format(f"NEW.{column.sql}"),
+    ]
     action = draw.choice([f"NEW.{column.sql} := {draw.choice(values)};"] * 4 + ["RETURN NULL;", "RAISE 'rejected';"])
     if draw.chance(0.4) or not action.startswith("NEW"):
         action = f"IF {row_condition(draw, table, events)} THEN {action} END IF;"
-    return create(draw, table, f"BEFORE {listed_events(draw, table, events)}", each_row(draw, table, events),
-                  f"{action} RETURN NEW;")
+    return create(
+        draw,
+        table,
+        f"BEFORE {listed_events(draw, table, events)}",
+        each_row(draw, table, events),
+        f"{action} RETURN NEW;",
+    )
 
 
 def writing_trigger(draw):
@@ -80,15 +98,25 @@ def writing_trigger(draw):
     target = draw.column(other, fields=False, ordered=True, written=True)
     source = draw.matching(target, table).sql
     value = f"coalesce(NEW.{source}, OLD.{source})"
-    write = draw.choice([
-        f"INSERT INTO {other.sql} ({target.sql}) VALUES ({value})",
-        f"DELETE FROM {other.sql} AS o WHERE o.{target.sql} = {value}",
-    ])
-    body = (f"IF pg_trigger_depth() = 1 THEN {write}; END IF; RETURN NULL; "
-            "EXCEPTION WHEN integrity_constraint_violation THEN RAISE 'rejected';")
+    write = draw.choice(
+        [
+            f"INSERT INTO {other.sql} ({target.sql}) VALUES ({value})",
+            f"DELETE FROM {other.sql} AS o WHERE o.{target.sql} = {value}",
+        ]
+    )
+    body = (
+        f"IF pg_trigger_depth() = 1 THEN {write}; END IF; RETURN NULL; "
+        "EXCEPTION WHEN integrity_constraint_violation THEN RAISE 'rejected';"
+    )
     # After a referential action, PostgreSQL 15 would run any other function as the caller, and NodeDB as the owner.
-    return create(draw, table, f"AFTER {listed_events(draw, table, events)}", each_row(draw, table, events), body,
-                  is_definer=draw.chance(0.5) or events != ["INSERT"])
+    return create(
+        draw,
+        table,
+        f"AFTER {listed_events(draw, table, events)}",
+        each_row(draw, table, events),
+        body,
+        is_definer=draw.chance(0.5) or events != ["INSERT"],
+    )
 
 
 def statement_trigger(draw):
@@ -102,8 +130,10 @@ def transition_trigger(draw):
     table, event = draw.table(), draw.choice(EVENTS)
     ages = draw.some([age for age, without in (("OLD", "INSERT"), ("NEW", "DELETE")) if event != without], 2)
     names = dict(zip(ages, map(quote, draw.names(2))))
-    body = " ".join(logged(*("r.*" if age == at else None for at in ("OLD", "NEW")), f" FROM {name} AS r")
-                    for age, name in names.items())
+    body = " ".join(
+        logged(*("r.*" if age == at else None for at in ("OLD", "NEW")), f" FROM {name} AS r")
+        for age, name in names.items()
+    )
     referencing = " ".join(f"{age} TABLE AS {name}" for age, name in names.items())
     level = draw.choice(["STATEMENT", "STATEMENT", "ROW"])
     return create(draw, table, f"AFTER {event}", f"REFERENCING {referencing} FOR EACH {level}", f"{body} RETURN NULL;")
@@ -113,22 +143,42 @@ def constraint_trigger(draw):
     table, events = draw.table(), some_events(draw)
     timing = draw.choice(["", "DEFERRABLE ", "DEFERRABLE INITIALLY DEFERRED ", "DEFERRABLE INITIALLY DEFERRED "])
     check = draw.maybe(f"IF {draw.condition(table, 'NEW.', fields=False)} THEN RAISE 'rejected'; END IF; ", 0.3)
-    return create(draw, table, f"AFTER {listed_events(draw, table, events)}", timing + each_row(draw, table, events),
-                  f"{check}{logged('OLD', 'NEW')} RETURN NULL;", "CONSTRAINT TRIGGER")
+    return create(
+        draw,
+        table,
+        f"AFTER {listed_events(draw, table, events)}",
+        timing + each_row(draw, table, events),
+        f"{check}{logged('OLD', 'NEW')} RETURN NULL;",
+        "CONSTRAINT TRIGGER",
+    )
 
 
 def instead_trigger(draw):
     """A write follows at once, because few statements write views."""
     view = draw.pick(draw.schema.views)
     skip = draw.maybe(f"IF {draw.condition(view, 'NEW.')} THEN RETURN NULL; END IF; ", 0.3)
-    trigger = create(draw, view, f"INSTEAD OF {' OR '.join(some_events(draw))}", "FOR EACH ROW",
-                     f"{logged('OLD', 'NEW')} {skip}{PASS}", is_definer=draw.chance(0.3))
+    trigger = create(
+        draw,
+        view,
+        f"INSTEAD OF {' OR '.join(some_events(draw))}",
+        "FOR EACH ROW",
+        f"{logged('OLD', 'NEW')} {skip}{PASS}",
+        is_definer=draw.chance(0.3),
+    )
     return f"{trigger}; {write_view(draw, view)}"
 
 
 def table_trigger(draw):
-    kinds = [row_trigger, row_trigger, changing_trigger, changing_trigger, writing_trigger, statement_trigger,
-             transition_trigger, constraint_trigger]
+    kinds = [
+        row_trigger,
+        row_trigger,
+        changing_trigger,
+        changing_trigger,
+        writing_trigger,
+        statement_trigger,
+        transition_trigger,
+        constraint_trigger,
+    ]
     return draw.choice(kinds)(draw)
 
 
@@ -154,5 +204,7 @@ def drop_trigger(draw):
 def replace_trigger_function(draw):
     """Cached plans must notice, also those that contain the old body."""
     function = draw.pick(r for r in draw.schema.routines if r.kind == "fire")
-    return (f"CREATE OR REPLACE FUNCTION {function.sql}() RETURNS trigger LANGUAGE plpgsql "
-            f"AS $body$ BEGIN {draw.maybe(logged('OLD', 'NEW'), 0.7)} {PASS} END $body$")
+    return (
+        f"CREATE OR REPLACE FUNCTION {function.sql}() RETURNS trigger LANGUAGE plpgsql "
+        f"AS $body$ BEGIN {draw.maybe(logged('OLD', 'NEW'), 0.7)} {PASS} END $body$"
+    )

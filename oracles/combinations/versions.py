@@ -81,7 +81,11 @@ class Past:
                 self._tables[table] = relation
                 self._columns.setdefault(table, {})[identity] = relation.column(column)
         for note in self._notes:
-            note.values = {identity: values for identity, values in note.values.items() if identity in self._columns.get(note.table, ())}
+            note.values = {
+                identity: values
+                for identity, values in note.values.items()
+                if identity in self._columns.get(note.table, ())
+            }
 
     def _moment(self):
         """The number of a new commit. The clock would not do in a cluster."""
@@ -105,7 +109,11 @@ class Past:
         self._follow_schema()
         if sql.startswith("ALTER TYPE"):
             for note in self._notes:
-                note.values = {i: v for i, v in note.values.items() if not self._columns[note.table][i].type.startswith(("colour", "pair"))}
+                note.values = {
+                    i: v
+                    for i, v in note.values.items()
+                    if not self._columns[note.table][i].type.startswith(("colour", "pair"))
+                }
         if is_in_transaction:
             return
         for table, relation in sorted(self._tables.items(), key=lambda item: item[1].sql):
@@ -120,24 +128,33 @@ class Past:
             for table in self._versioned & self._tables.keys():
                 columns = self._columns[table]
                 rows = self._node.must(self._tables[table].select(columns.values()))
-                self._notes.append(Note(table, moment, {identity: [row[at] for row in rows] for at, identity in enumerate(columns)}))
+                self._notes.append(
+                    Note(table, moment, {identity: [row[at] for row in rows] for at, identity in enumerate(columns)})
+                )
 
     def _noted(self):
         """For each note its query and its rows."""
         for note in self._notes:
             if note.values:
-                select = self._tables[note.table].select([self._columns[note.table][identity] for identity in note.values])
+                select = self._tables[note.table].select(
+                    [self._columns[note.table][identity] for identity in note.values]
+                )
                 yield f"{select} FOR SYSTEM_TIME AS OF {note.moment}", list(zip(*note.values.values()))
 
     def _relations(self):
-        return sorted((self._tables[table] for table in self._versioned & self._tables.keys()), key=lambda table: table.sql)
+        return sorted(
+            (self._tables[table] for table in self._versioned & self._tables.keys()), key=lambda table: table.sql
+        )
 
     def is_versioned(self, table):
         return any(table.sql == versioned.sql for versioned in self._relations())
 
     def reads(self):
         """What a copy of the database must answer in the same way."""
-        versions = [table.select().replace("SELECT", f"SELECT {SIX},", 1) + " FOR SYSTEM_TIME ALL" for table in self._relations()]
+        versions = [
+            table.select().replace("SELECT", f"SELECT {SIX},", 1) + " FOR SYSTEM_TIME ALL"
+            for table in self._relations()
+        ]
         return versions + [sql for sql, _ in self._noted()]
 
     def check(self):
@@ -173,10 +190,16 @@ class Past:
         for sql, past, present in zip(statements, found, expected):
             # The setting does not reach a table through the rights of a view's owner.
             if past.code != "42501":
-                same(f"SET system_time = '{moment}'; {sql}", past.code and not present.code and str(past) or past.outcome(), present.outcome())
+                same(
+                    f"SET system_time = '{moment}'; {sql}",
+                    past.code and not present.code and str(past) or past.outcome(),
+                    present.outcome(),
+                )
 
     def _attack(self):
-        [(first, last)] = self._node.must("SELECT min(row_start_commit), max(row_start_commit) FROM vault.past FOR SYSTEM_TIME ALL")
+        [(first, last)] = self._node.must(
+            "SELECT min(row_start_commit), max(row_start_commit) FROM vault.past FOR SYSTEM_TIME ALL"
+        )
         for sql in self._draw.choice(ATTACKS).format(first=first, last=last).split("; "):
             self._round.log(sql, "the guest's connection")
             keep_secret(sql, self._round.node.guest.run(sql))
@@ -194,11 +217,16 @@ def same_in_the_past(round_):
 def add_period(round_, table):
     """Returns whether the table has got one. Its primary key then holds for each day."""
     start = f"ALTER TABLE {table.sql}"
-    steps = [f"{start} ADD since date DEFAULT '2027-01-01', ADD until date DEFAULT '2028-01-01'", f'{start} ADD PERIOD FOR "when" (since, until)']
+    steps = [
+        f"{start} ADD since date DEFAULT '2027-01-01', ADD until date DEFAULT '2028-01-01'",
+        f'{start} ADD PERIOD FOR "when" (since, until)',
+    ]
     for name, kind, columns in table.constraints:
         if kind == "p":
             key = ", ".join(map(quote, columns))
-            steps.append(f'{start} DROP CONSTRAINT {quote(name)} CASCADE, ADD PRIMARY KEY ({key}, "when" WITHOUT OVERLAPS)')
+            steps.append(
+                f'{start} DROP CONSTRAINT {quote(name)} CASCADE, ADD PRIMARY KEY ({key}, "when" WITHOUT OVERLAPS)'
+            )
     # The key of a system-versioned table cannot change.
     if round_.past.is_versioned(table):
         steps = [f"{start} DROP SYSTEM VERSIONING", *steps, f"{start} ADD SYSTEM VERSIONING"]
@@ -232,7 +260,10 @@ def same_in_portions(round_):
         return
 
     def days():
-        return [Counter(node.must(f"{table.select()} WHERE since <= '2027-{month:02}-01' AND until > '2027-{month:02}-01'")) for month in range(1, 7)]
+        return [
+            Counter(node.must(f"{table.select()} WHERE since <= '2027-{month:02}-01' AND until > '2027-{month:02}-01'"))
+            for month in range(1, 7)
+        ]
 
     for verb in ("UPDATE", "DELETE FROM", "UPDATE"):
         try:
@@ -254,6 +285,10 @@ def same_in_portions(round_):
         if answer.code and not plain.code and answer.code not in ("23505", "0A000"):
             raise Difference(f"{sql}\n  fails: {answer}")
         if answer.code or inside:
-            same(sql, days(), [inside[at] if not answer.code and first <= at + 1 < last else before[at] for at in range(6)])
+            same(
+                sql,
+                days(),
+                [inside[at] if not answer.code and first <= at + 1 < last else before[at] for at in range(6)],
+            )
     if problems := node.must(f"CHECK COLLECTION {table.sql}"):
         raise Difference(f"CHECK COLLECTION {table.sql} finds {problems}")

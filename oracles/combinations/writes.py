@@ -32,15 +32,19 @@ def insert_document(draw):
     columns = draw.some((c for c in targets(draw, table) if c.type in ("integer", "text", "boolean")), 9)
     values = [draw.value(column) for column in columns]
     members = ", ".join(f"{column.sql}: {value}" for column, value in zip(columns, values))
-    return Statement(f"INSERT INTO {table.sql} {{{members}}}",
-                     f"INSERT INTO {table.sql} ({listed(columns)}) VALUES ({', '.join(values)})")
+    return Statement(
+        f"INSERT INTO {table.sql} {{{members}}}",
+        f"INSERT INTO {table.sql} ({listed(columns)}) VALUES ({', '.join(values)})",
+    )
 
 
 def unset_field(draw):
     table = draw.table("document")
     field, where = draw.pick(c for c in table.columns if c.is_field), draw.condition(table)
-    return Statement(f"UPDATE {table.sql} UNSET {field.sql} WHERE {where}",
-                     f"UPDATE {table.sql} SET {field.sql} = NULL WHERE {where}")
+    return Statement(
+        f"UPDATE {table.sql} UNSET {field.sql} WHERE {where}",
+        f"UPDATE {table.sql} SET {field.sql} = NULL WHERE {where}",
+    )
 
 
 def insert_select(draw):
@@ -58,8 +62,10 @@ def upsert(draw):
     key, columns = draw.pick(table.keys()), targets(draw, table)
     changed = draw.column(table, written=True)
     # A table that is itself named "excluded" needs an alias.
-    return (f"INSERT INTO {table.sql} AS t ({listed(columns)}) VALUES {row(draw, columns)} ON CONFLICT ({listed(key)}) "
-            f"DO UPDATE SET {changed.sql} = excluded.{changed.sql}{returning(draw, table)}")
+    return (
+        f"INSERT INTO {table.sql} AS t ({listed(columns)}) VALUES {row(draw, columns)} ON CONFLICT ({listed(key)}) "
+        f"DO UPDATE SET {changed.sql} = excluded.{changed.sql}{returning(draw, table)}"
+    )
 
 
 def copy(draw):
@@ -100,11 +106,13 @@ def block(draw):
 def write_view(draw, view=None):
     view = view or draw.pick(draw.schema.views)
     column, where = draw.column(view), draw.condition(view)
-    return draw.choice([
-        f"INSERT INTO {view.sql} ({column.sql}) VALUES ({draw.value(column)}) ON CONFLICT DO NOTHING",
-        f"UPDATE {view.sql} SET {column.sql} = {draw.value(column)} WHERE {where}",
-        f"DELETE FROM {view.sql} WHERE {where}",
-    ]) + returning(draw, view)
+    return draw.choice(
+        [
+            f"INSERT INTO {view.sql} ({column.sql}) VALUES ({draw.value(column)}) ON CONFLICT DO NOTHING",
+            f"UPDATE {view.sql} SET {column.sql} = {draw.value(column)} WHERE {where}",
+            f"DELETE FROM {view.sql} WHERE {where}",
+        ]
+    ) + returning(draw, view)
 
 
 def delete_locked(draw):
@@ -116,10 +124,15 @@ def delete_locked(draw):
 
 def merge(draw):
     table = draw.table()
-    key, changed = draw.column(table, fields=False, ordered=True, written=True), draw.column(table, fields=False, written=True)
+    key, changed = (
+        draw.column(table, fields=False, ordered=True, written=True),
+        draw.column(table, fields=False, written=True),
+    )
     action = draw.choice(["DELETE", f"UPDATE SET {changed.sql} = {draw.value(changed)}"])
-    return (f"MERGE INTO {table.sql} t USING (SELECT ({draw.value(key, 0)})::{key.type} AS k) s ON t.{key.sql} = s.k "
-            f"WHEN MATCHED THEN {action} WHEN NOT MATCHED THEN INSERT ({key.sql}) VALUES (s.k)")
+    return (
+        f"MERGE INTO {table.sql} t USING (SELECT ({draw.value(key, 0)})::{key.type} AS k) s ON t.{key.sql} = s.k "
+        f"WHEN MATCHED THEN {action} WHEN NOT MATCHED THEN INSERT ({key.sql}) VALUES (s.k)"
+    )
 
 
 def expire(draw):
@@ -127,8 +140,9 @@ def expire(draw):
     with_triggers = [relation for relation, _ in draw.schema.triggers]
     table = draw.pick(t for t in draw.schema.tables if t.column(EXPIRY_COLUMN) and t not in with_triggers)
     where = draw.condition(table)
-    return Statement(f"UPDATE {table.sql} SET {EXPIRY_COLUMN} = '2001-01-01' WHERE {where}",
-                     f"DELETE FROM {table.sql} WHERE {where}")
+    return Statement(
+        f"UPDATE {table.sql} SET {EXPIRY_COLUMN} = '2001-01-01' WHERE {where}", f"DELETE FROM {table.sql} WHERE {where}"
+    )
 
 
 def use_sequence(draw):

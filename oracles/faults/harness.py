@@ -1,4 +1,5 @@
 """What the scripts share: a server of their own, statements, and a list of what was wrong. NDB names the binary."""
+
 import os
 import sys
 

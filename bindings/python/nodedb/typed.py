@@ -119,7 +119,10 @@ class _Table:
 
     def _dicts(self, rows: Sequence[Sequence[Any]]) -> list[Any]:
         columns = self._types.items()
-        return [{name: _document(cell) if of in _JSON_CASTS else cell for (name, of), cell in zip(columns, row)} for row in rows]
+        return [
+            {name: _document(cell) if of in _JSON_CASTS else cell for (name, of), cell in zip(columns, row)}
+            for row in rows
+        ]
 
     def _rows(self, sql: str, parameters: list[Any]) -> list[Any]:
         return self._dicts(self._connection.execute(sql, parameters).fetchall())

@@ -44,8 +44,14 @@ db.shop_order_items_100.insert({"order": 1, "type": "t", 'a"b\\ ${c}': True, "gr
 assert db.shop_order_items_100.delete({"order": 1, "type": "t"})
 
 for id, one in enumerate([10, 9, JSON_NULL, None]):
-    row = db.exact.insert({"id": id, "one": one, "many": [one, "1"], "entry": {"id": 2**60 + 1, "note": "1", "price": "1.10"}})
-    assert (row["one"], row["many"], row["entry"]) == (one, [one, "1"], {"id": 2**60 + 1, "note": "1", "price": "1.10"}), row
+    row = db.exact.insert(
+        {"id": id, "one": one, "many": [one, "1"], "entry": {"id": 2**60 + 1, "note": "1", "price": "1.10"}}
+    )
+    assert (row["one"], row["many"], row["entry"]) == (
+        one,
+        [one, "1"],
+        {"id": 2**60 + 1, "note": "1", "price": "1.10"},
+    ), row
 order: Any = [("one", "DESC")]
 assert [row["one"] for row in db.exact.find(order_by=order)] == [None, 10, 9, JSON_NULL]
 assert all(db.exact.delete({"id": id}) for id in range(4))
