@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [fmt tidy, clippy, quick, deny]
+        steps: [fmt tidy, clippy, ruff quick, deny]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
