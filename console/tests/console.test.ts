@@ -126,13 +126,13 @@ scenario("rows are edited, changes are previewed, and hits are explained", async
 
 scenario(
   "the editor completes names, takes parameters, marks errors and cancels",
-  async ({ page, expectStatus, visit, run, click, see }) => {
+  async ({ page, expectStatus, visit, write, run, click, see }) => {
     await visit("query");
     await see("A chart");
-    await page.getByRole("textbox", { name: "SQL" }).fill("SELECT * FROM packages WHERE ");
+    await write("SELECT * FROM packages WHERE ");
     await page.keyboard.type("instal");
     await page.getByRole("option", { name: "installed_kib" }).waitFor();
-    await page.getByRole("textbox", { name: "SQL" }).fill("SELECT 1; SELECT $1::int * 2");
+    await write("SELECT 1; SELECT $1::int * 2");
     await page.getByLabel("Parameter 1").fill("21");
     await click("Run");
     await page.getByRole("gridcell", { name: "42" }).waitFor();
@@ -272,7 +272,8 @@ scenario("the Server page cancels a statement, and the browser does not send it 
   await tab.visit("query");
   await tab.run("SELECT pg_sleep(600)");
   await tab.visit("server");
-  await tab.click("Cancel");
+  // The console's own statements are listed too, when they take long.
+  await tab.page.getByRole("row").filter({ hasText: "pg_sleep" }).getByRole("button", { name: "Cancel" }).click();
   await tab.see("No statement is running.");
   await tab.visit("query");
   await tab.see("canceling statement due to user request");
@@ -401,6 +402,8 @@ scenario("a server with passwords shows the login form", async (tab) => {
   await checkAccessibility(tab);
   await page.getByLabel("Password", { exact: true }).fill("open sesame");
   await page.keyboard.press("Enter");
+  // The examples show that the catalog has arrived. Only then is it read again after a write, which gets the 401.
+  await see("A chart");
   await run("ALTER ROLE nodedb PASSWORD 'changed'");
   // That has ended the session.
   await see("Log in to NodeDB");

@@ -71,14 +71,21 @@ export async function start() {
     const click = (name: string | RegExp) => page.getByRole("button", { name, exact: true }).first().click();
     const see = (text: string | RegExp) => page.getByText(text).filter({ visible: true }).first().waitFor();
     const visit = (address: string) => page.goto(`${url}/#/${address}`);
-    const run = async (text: string) => (
-      await page.getByRole("textbox", { name: "SQL" }).fill(text),
-      await click("Run")
-    );
+    /**
+     * Replaces the editor's text. `fill` cannot do that: it selects and then inserts, and the demo's example may arrive
+     * in between. An editor in which a key was typed no longer gets the example.
+     */
+    async function write(text: string) {
+      const editor = page.getByRole("textbox", { name: "SQL" });
+      await editor.press("Space");
+      await editor.press("ControlOrMeta+a");
+      await page.keyboard.insertText(text);
+    }
+    const run = async (text: string) => (await write(text), await click("Run"));
     /** Chromium logs each reply with an error status. This accepts those so far. */
     const expectStatus = (status: number) =>
       problems.splice(0, Infinity, ...problems.filter((text) => !text.includes(`status of ${status}`)));
-    return { page, problems, expectStatus, click, see, visit, run };
+    return { page, problems, expectStatus, click, see, visit, write, run };
   }
 
   async function stop() {
