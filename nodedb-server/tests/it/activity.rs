@@ -1,8 +1,10 @@
 //! `pg_stat_activity`, and cancelling or terminating sessions.
 
+use tokio::time::timeout;
 use tokio_postgres::Client;
 
 use crate::node::{Folder, block_on, code, connect, open};
+use crate::transactions::SOON;
 
 /// Keeps a session busy until it is stopped.
 const LONG: &str =
@@ -69,6 +71,11 @@ fn sessions_are_shown_and_ended() {
         while !worker.is_closed() {
             tokio::task::yield_now().await;
         }
+        // The client may see the end before the server has removed the session.
+        let listed = "SELECT pid FROM pg_stat_activity WHERE pid = $1";
+        let find = async || watcher.query_opt(listed, &[&number]).await;
+        let removed = async { while find().await.expect("the sessions").is_some() {} };
+        timeout(SOON, removed).await.expect("the session ends");
         let row = watcher.query_one(none, &[&number]).await.expect("is told");
         assert!(!row.get::<_, bool>(0) && row.get::<_, bool>(1));
     });

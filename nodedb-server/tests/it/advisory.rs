@@ -6,9 +6,8 @@ use tokio::time::timeout;
 use tokio_postgres::Client;
 
 use crate::node::{Folder, block_on, code, connect, open};
+use crate::transactions::SOON;
 
-/// Longer than anything here takes that does not wait for others.
-const SOON: Duration = Duration::from_secs(20);
 /// How long a wait is watched.
 const WAITS: Duration = Duration::from_millis(100);
 
@@ -176,18 +175,14 @@ fn waits_for_advisory_locks_end() {
         )
         .await;
         run(&a, "SELECT pg_advisory_lock(1)").await;
-        for (limit, expected) in [
-            ("SET lock_timeout = '50ms'", "55P03"),
-            (
-                "SET lock_timeout = 0; SET statement_timeout = '50ms'",
-                "57014",
-            ),
-        ] {
-            run(&b, limit).await;
-            let late = b.simple_query("SELECT pg_advisory_lock(1)").await;
-            assert_eq!(code(late), expected, "{limit}");
-        }
-        run(&b, "SET statement_timeout = 0; SELECT pg_advisory_lock(2)").await;
+        run(&b, "SET lock_timeout = '50ms'").await;
+        let late = b.simple_query("SELECT pg_advisory_lock(1)").await;
+        assert_eq!(code(late), "55P03");
+        run(&b, "SET lock_timeout = 0").await;
+        // The limit ends with the message, so no later statement can exceed it.
+        let limited = "SET LOCAL statement_timeout = '50ms'; SELECT pg_advisory_lock(1)";
+        assert_eq!(code(b.simple_query(limited).await), "57014");
+        run(&b, "SELECT pg_advisory_lock(2)").await;
         // Sessions, transactions and both.
         for (first, second) in [
             ("SELECT pg_advisory_lock(2)", "SELECT pg_advisory_lock(1)"),

@@ -194,7 +194,7 @@ fn unique_indexes_come_and_go_beside_transactions() {
         // A wait without an end fails the test.
         let connect = async || {
             let client = connect(&node).await;
-            let limit = "SET statement_timeout = '60s'";
+            let limit = "SET statement_timeout = '120s'";
             client.batch_execute(limit).await.expect(limit);
             client
         };

@@ -167,7 +167,7 @@ fn a_definition_locks_only_routines_in_reach_and_their_names_first() {
         run(&admin, replace).await;
         let spoof = "BEGIN; SET LOCAL ROLE eve; CREATE TEMP TABLE t (a text DEFAULT 'pay(')";
         run(&other, spoof).await;
-        run(&admin, &format!("SET lock_timeout = '60s'; {replace}")).await;
+        run(&admin, &format!("SET lock_timeout = '120s'; {replace}")).await;
         run(&other, "ROLLBACK").await;
 
         // The overload holds the name. The definition must wait for that without holding the routine.

@@ -7,7 +7,7 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 use crate::node::{Folder, block_on, code, connect, open};
 
 /// How long the tables of a session that has ended may still be there.
-const CLEARED: Duration = Duration::from_secs(20);
+const CLEARED: Duration = Duration::from_secs(120);
 /// A statement that has not ended after this waits.
 const WAITS: Duration = Duration::from_millis(100);
 

@@ -10,7 +10,10 @@ use crate::node::{Folder, block_on, code, connect, open};
 
 /// Rows as text; NULL is `-`.
 async fn rows(client: &Client, sql: &str) -> Vec<Vec<String>> {
-    let messages = client.simple_query(sql).await.expect("is answered");
+    texts(client.simple_query(sql).await.expect("is answered"))
+}
+
+fn texts(messages: Vec<SimpleQueryMessage>) -> Vec<Vec<String>> {
     let row = |message: SimpleQueryMessage| match message {
         SimpleQueryMessage::Row(row) => Some(
             (0..row.len())
@@ -219,19 +222,28 @@ fn what_retention_has_dropped_is_refused_with_the_oldest_position() {
         let kept = rows(&client, "SELECT * FROM STREAM s").await;
         assert!(!kept.is_empty() && kept.len() < 60, "{}", kept.len());
         assert_eq!(kept[kept.len() - 1][2], r#"{"id": 59}"#);
-        let refused = client.simple_query("SELECT * FROM STREAM s SINCE 1").await;
-        let error = refused.expect_err("is refused");
-        let error = error.as_db_error().expect("from the server");
-        assert_eq!(error.code().code(), "55000");
-        let detail = error.detail().expect("it names the oldest position");
-        let oldest: u64 = detail
-            .trim_end_matches('.')
-            .rsplit(' ')
-            .next()
-            .and_then(|n| n.parse().ok())
-            .expect("a position");
-        let again = rows(&client, &format!("SELECT * FROM STREAM s SINCE {oldest}")).await;
-        // An idle core seals its log, so a little more may have gone meanwhile.
+        // An idle core seals its log, so a little more may go between any two statements. Each
+        // refusal must then name a later position.
+        let mut since = 1;
+        let again = loop {
+            let sql = format!("SELECT * FROM STREAM s SINCE {since}");
+            let error = match client.simple_query(&sql).await {
+                Ok(messages) => break texts(messages),
+                Err(error) => error,
+            };
+            let error = error.as_db_error().expect("from the server");
+            assert_eq!(error.code().code(), "55000");
+            let detail = error.detail().expect("it names the oldest position");
+            let oldest: u64 = detail
+                .trim_end_matches('.')
+                .rsplit(' ')
+                .next()
+                .and_then(|n| n.parse().ok())
+                .expect("a position");
+            assert!(oldest > since, "{since} is refused: {detail}");
+            since = oldest;
+        };
+        assert!(since > 1, "the dropped events are refused");
         assert!(!again.is_empty() && kept.ends_with(&again));
     });
     node.stop().expect("stops");

@@ -78,10 +78,12 @@ fn metric(node: &Node, name: &str) -> u64 {
 /// Waits until the files of ended statements are gone: a statement's thread may end after its answer.
 fn assert_no_files(node: &Node, folder: &Folder) {
     let used = || metric(node, "ndb_temporary_file_bytes ");
-    let tries = 1000;
-    assert!((0..tries).any(|_| used() == 0), "files stay");
-    let entries = std::fs::read_dir(folder.path().join("spill")).expect("a folder");
-    assert_eq!(entries.count(), 0);
+    let spill = folder.path().join("spill");
+    let files = || std::fs::read_dir(&spill).expect("a folder").count();
+    let begun = std::time::Instant::now();
+    while used() > 0 || files() > 0 {
+        assert!(begun.elapsed() < crate::transactions::SOON, "files stay");
+    }
 }
 
 #[test]

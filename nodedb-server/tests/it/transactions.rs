@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{Either, join_all, select};
 use nodedb_server::Node;
 use tokio::time::timeout;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::node::{Folder, block_on, code, connect, open};
 
-/// Long enough for a statement that does not wait for a lock.
-pub const SOON: Duration = Duration::from_secs(20);
+/// Ends a test that hangs. No result depends on this limit.
+pub const SOON: Duration = Duration::from_secs(120);
 /// A statement that has not ended after this waits.
 pub const WAITS: Duration = Duration::from_millis(150);
 
@@ -301,9 +301,8 @@ fn a_transaction_commits_after_a_statement_that_did_not_reach_all_cores() {
     block_on(async {
         let (a, b) = (counters(&node).await, connect(&node).await);
         run(&a, "BEGIN; SELECT id FROM c WHERE id > 1 FOR UPDATE").await;
-        run(&b, "SET lock_timeout = '10ms'").await;
         for blocked in ["UPDATE c SET n = 7", "SELECT id FROM c FOR UPDATE"] {
-            run(&b, "BEGIN; SAVEPOINT s").await;
+            run(&b, "BEGIN; SAVEPOINT s; SET LOCAL lock_timeout = '10ms'").await;
             assert_eq!(code(b.simple_query(blocked).await), "55P03");
             run(
                 &b,
@@ -405,33 +404,39 @@ fn a_deadlock_after_a_savepoint_ends_too_and_waits_can_be_cancelled() {
         let b = connect(&node).await;
         run(&a, "BEGIN; UPDATE c SET n = 1 WHERE id = 1; SAVEPOINT s").await;
         run(&b, "BEGIN; UPDATE c SET n = 2 WHERE id = 2").await;
+        // This statement keeps waiting for as long as the other session is the victim.
+        let mut of_b = std::pin::pin!(b.simple_query("UPDATE c SET n = 2 WHERE id = 1"));
         for _ in 0..2 {
-            let (one, two) = timeout(SOON, async {
-                futures::join!(a.simple_query("UPDATE c SET n = 1 WHERE id = 2"), async {
-                    let waits = b.simple_query("UPDATE c SET n = 2 WHERE id = 1");
-                    let mut waits = std::pin::pin!(waits);
-                    // It keeps waiting if the other one is the victim.
-                    timeout(SOON / 20, &mut waits).await.ok()
-                },)
-            })
-            .await
-            .expect("one of them is the victim");
-            if let Some(Err(_)) = two {
-                run(&b, "ROLLBACK").await;
-                run(&a, "COMMIT").await;
-                break;
-            }
-            assert_eq!(code(one), "40P01");
-            run(&a, "ROLLBACK TO s").await;
+            let of_a = std::pin::pin!(a.simple_query("UPDATE c SET n = 1 WHERE id = 2"));
+            let first = timeout(SOON, select(of_a, of_b.as_mut())).await;
+            let (one, two) = match first.expect("one of them is the victim") {
+                Either::Left((one @ Err(_), _)) => {
+                    assert_eq!(code(one), "40P01");
+                    run(&a, "ROLLBACK TO s").await;
+                    continue;
+                }
+                Either::Left((one, two)) => (one, timeout(SOON, two).await.expect("ends")),
+                Either::Right((two, one)) => (timeout(SOON, one).await.expect("goes on"), two),
+            };
+            one.expect("writes");
+            assert_eq!(code(two), "40P01");
+            run(&b, "ROLLBACK").await;
+            run(&a, "COMMIT").await;
+            break;
         }
         a.simple_query("ROLLBACK").await.expect("ends");
         let c = connect(&node).await;
         run(&c, "BEGIN; UPDATE c SET n = 5 WHERE id = 9").await;
         let late = connect(&node).await;
         let cancel = late.cancel_token();
+        let pid = rows(&late, "SELECT pg_backend_pid()").await.concat();
         let waits = late.simple_query("UPDATE c SET n = 6 WHERE id = 9");
         let mut waits = std::pin::pin!(waits);
         assert!(timeout(WAITS, &mut waits).await.is_err(), "it waits");
+        // A cancel request has no effect on a statement that has not begun.
+        let state = format!("SELECT state FROM pg_stat_activity WHERE pid = {pid}");
+        let begun = async { while rows(&a, &state).await != ["active"] {} };
+        timeout(SOON, begun).await.expect("begins");
         cancel
             .cancel_query(tokio_postgres::NoTls)
             .await
@@ -655,9 +660,11 @@ fn rows_are_held_as_firmly_as_asked() {
                 assert_eq!(found.is_ok(), is_free, "{wanted} beside {held}");
             }
             // A write without a transaction waits like any other.
-            run(&b, "SET lock_timeout = '30ms'").await;
+            let limit = if row[2] { "120s" } else { "30ms" };
+            run(&b, &format!("SET lock_timeout = '{limit}'")).await;
             let change = b.simple_query("UPDATE c SET n = n + 1 WHERE id = 1").await;
             assert_eq!(change.is_ok(), row[2], "an update beside {held}");
+            run(&b, "SET lock_timeout = '30ms'").await;
             let delete = b.simple_query("DELETE FROM c WHERE id = 1").await;
             assert_eq!(code(delete), "55P03", "a deletion beside {held}");
             run(&b, "RESET lock_timeout").await;
