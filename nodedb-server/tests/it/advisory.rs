@@ -179,8 +179,10 @@ fn waits_for_advisory_locks_end() {
         let late = b.simple_query("SELECT pg_advisory_lock(1)").await;
         assert_eq!(code(late), "55P03");
         run(&b, "SET lock_timeout = 0").await;
-        // The limit ends with the message, so no later statement can exceed it.
-        let limited = "SET LOCAL statement_timeout = '50ms'; SELECT pg_advisory_lock(1)";
+        // The write makes the message one transaction. The limit ends with that transaction, so no
+        // later statement can exceed it.
+        let limited = "UPDATE t SET n = 0 WHERE id = 2; SET LOCAL statement_timeout = '50ms'; \
+                       SELECT pg_advisory_lock(1)";
         assert_eq!(code(b.simple_query(limited).await), "57014");
         run(&b, "SELECT pg_advisory_lock(2)").await;
         // Sessions, transactions and both.
