@@ -141,15 +141,17 @@ fn a_build_that_is_stopped_leaves_nothing() {
         let bytes = index_bytes(&server).await;
 
         // A deadline of the session. On a loaded machine a short one passes before the build begins.
-        let mut timeout_ms = 100;
+        // Each deadline has its own session, because a statement that changes it could be late too.
+        let (mut timeout_ms, mut sessions) = (100, Vec::new());
         while begun(&watcher).await == 0 {
             let set = format!("SET statement_timeout = {timeout_ms}");
-            builder.batch_execute(&set).await.expect("is set");
-            let late = builder.batch_execute(CREATE).await.expect_err("is late");
+            let session = server.connect().await;
+            session.batch_execute(&set).await.expect("is set");
+            let late = session.batch_execute(CREATE).await.expect_err("is late");
             assert_eq!(late.code().map(|c| c.code()), Some("57014"), "{late:?}");
+            sessions.push(session);
             timeout_ms *= 2;
         }
-        builder.batch_execute("RESET statement_timeout").await.expect("is reset");
         let error = until(&watcher, 1, "failed").await;
         assert_eq!(error, "canceling statement due to statement timeout");
         nothing_is_left(&server, &watcher, bytes).await;
@@ -179,6 +181,8 @@ fn a_build_that_is_stopped_leaves_nothing() {
         let url = format!("ndb://{}", server.native);
         let native = nodedb_client::Client::connect(&url).await.expect("connects");
         let number = begun(&watcher).await + 1;
+        let session = server.connect().await;
+        session.batch_execute("SET statement_timeout = '100ms'").await.expect("is set");
         {
             let build = async {
                 let rows = native.sql(CREATE, &[]).await?;
@@ -186,12 +190,8 @@ fn a_build_that_is_stopped_leaves_nothing() {
             };
             let watch = async {
                 until(&watcher, number, "running").await;
-                let table = "SET statement_timeout = '100ms'; COMMENT ON TABLE v IS 'waits'";
-                let (set, create) = table.split_once("; ").expect("two statements");
-                builder.batch_execute(set).await.expect("is set");
-                let late = builder.batch_execute(create).await.expect_err("is late");
+                let late = session.batch_execute("COMMENT ON TABLE v IS 'waits'").await.expect_err("is late");
                 assert_eq!(late.code().map(|c| c.code()), Some("57014"), "{late:?}");
-                builder.batch_execute("RESET statement_timeout").await.expect("is reset");
             };
             tokio::select! {
                 built = build => panic!("was built: {:?}", built.map(drop)),

@@ -15,10 +15,8 @@ use tokio_postgres::{Error, NoTls, SimpleQueryMessage};
 use crate::http::{JSON, request};
 use crate::load::rows;
 use crate::resp;
-use crate::server::{Folder, Server, Start, address, serving};
+use crate::server::{Folder, HANG_MAX, Server, Start, address, serving};
 use crate::web::log_in;
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 fn ndb(arguments: &[&str], data: &Path) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_ndb"));
@@ -81,7 +79,7 @@ pub async fn until(server: &Server, sql: &str, expected: &str) {
         if found.as_deref() == Some(expected) {
             return;
         }
-        assert!(began.elapsed() < PATIENCE, "{sql} gives {found:?}");
+        assert!(began.elapsed() < HANG_MAX, "{sql} gives {found:?}");
         // reason: nothing tells a client of these changes.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -293,18 +291,27 @@ async fn a_node_that_stops_finishes_commits_and_ends_transactions_with_57p01() {
         let (open, ended) = session(&nodes[follower], r"-c application_name=left\ open").await;
         let begin = "BEGIN; UPDATE t SET n = 100 WHERE id = 1";
         open.batch_execute(begin).await.expect(begin);
-        let client = nodes[follower].connect().await;
-        let slow = "UPDATE t SET n = n + 1 WHERE id = 2 AND (SELECT pg_sleep(1)::text) = ''";
-        let running = tokio::spawn(async move { client.batch_execute(slow).await });
-        let client = nodes[leader].connect().await;
+        let holder = nodes[leader].connect().await;
+        rows(&holder, "BEGIN; SELECT id FROM t WHERE id = 2 FOR UPDATE").await;
+        let busy = format!("-c application_name=busy{turn}");
+        let (client, _) = session(&nodes[follower], &busy).await;
+        let waits = "UPDATE t SET n = n + 1 WHERE id = 2";
+        let running = tokio::spawn(async move { client.batch_execute(waits).await });
+        let (client, _) = session(&nodes[leader], &busy).await;
         let endless =
-            tokio::spawn(async move { client.batch_execute("SELECT pg_sleep(60)").await });
-        let both = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'left open' OR query LIKE 'UPDATE%sleep%'";
-        until(&nodes[leader], both, "2").await;
+            tokio::spawn(async move { client.batch_execute("SELECT pg_sleep(1000)").await });
+        let all = format!(
+            "SELECT count(*) FROM pg_stat_activity \
+             WHERE application_name = 'left open' OR application_name = 'busy{turn}' AND state = 'active'"
+        );
+        until(&nodes[leader], &all, "3").await;
 
         let at = if stops_leader { leader } else { follower };
         let node = nodes.remove(at);
         let stopped = tokio::task::spawn_blocking(|| node.terminate());
+        // reason: the update is to commit early in the grace period. It also commits if the signal comes later.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        drop(holder);
         running.await.expect("it ends").expect("it is committed");
         let error = ended.await.expect("it ends").expect_err("it is told why");
         assert_eq!(error.code(), Some(&SqlState::ADMIN_SHUTDOWN), "{error:?}");

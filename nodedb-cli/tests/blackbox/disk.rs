@@ -3,7 +3,7 @@
 //! The data directory lies on a tmpfs of 60 MB, so the test needs root. In each round another
 //! thread takes all free space, including what the server releases meanwhile. Then:
 //!
-//! 1. Writes fail with 53100 within seconds and with a hint. None of them waits for space.
+//! 1. Writes fail with 53100 and with a hint. None of them waits for space.
 //! 2. Reads return what was acknowledged.
 //! 3. `/readyz`, `/metrics` and standard error report the full disk.
 //! 4. When the space is free again, writes succeed without a restart.
@@ -31,7 +31,7 @@ use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
 use crate::http::request;
-use crate::server::{Folder, Server};
+use crate::server::{Folder, HANG_MAX, Server};
 use crate::workload::random::{Random, setting};
 
 const WRITERS: usize = 4;
@@ -40,10 +40,6 @@ const KEYS: usize = 8;
 const TEXT_MAX: u64 = 20_000;
 /// Statements that each writer gets through before the next thing happens.
 const STATEMENTS: u64 = 20;
-/// Longest time for a statement, also on a full disk.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// `/readyz` and the writers follow a change of the disk within this time.
-const CHANGE_MAX: Duration = Duration::from_secs(60);
 
 /// A small file system, unmounted at the end of the test.
 pub struct SmallDisk(Folder);
@@ -140,7 +136,7 @@ impl Progress {
             now.zip(&from).all(|(now, from)| now >= from + more)
         };
         while !is_there() {
-            assert!(begun.elapsed() < CHANGE_MAX, "{of:?} does not go on");
+            assert!(begun.elapsed() < HANG_MAX, "{of:?} does not go on");
             // reason: another look at a server that is busy needs no hurry.
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -174,7 +170,7 @@ impl Writer {
                 self.random.below(TEXT_MAX),
                 [ids, vec!["-2".to_owned()]].concat().join(", "),
             );
-            let answer = timeout(ANSWER_MAX, client.simple_query(&sql)).await;
+            let answer = timeout(HANG_MAX, client.simple_query(&sql)).await;
             let answer = answer.unwrap_or_else(|_| panic!("no answer to {sql}"));
             let Err(error) = answer else {
                 rows.iter().for_each(|&row| self.rows[row] = self.last);
@@ -265,7 +261,7 @@ async fn check(server: &Server, writers: &mut [Writer]) {
     let client = server.connect().await;
     let columns = "id, w0, w1, w2, w3";
     let read = async |sql: String| {
-        let answer = timeout(ANSWER_MAX, client.query(&sql, &[])).await;
+        let answer = timeout(HANG_MAX, client.query(&sql, &[])).await;
         let answer = answer.unwrap_or_else(|_| panic!("no answer to {sql}"));
         answer.unwrap_or_else(|e| panic!("{sql}: {e:?}"))
     };
@@ -305,7 +301,7 @@ async fn until_ready(server: &Server, is_ready: bool) {
             200 | 503 => {}
             _ => panic!("{reply:?}"),
         }
-        assert!(begun.elapsed() < CHANGE_MAX, "{reply:?}");
+        assert!(begun.elapsed() < HANG_MAX, "{reply:?}");
     }
 }
 

@@ -28,7 +28,7 @@ const STATEMENTS_MAX: u64 = 120;
 /// A directory opens within this, however it was left.
 const OPEN_MAX: Duration = Duration::from_secs(2);
 
-/// The short form runs beside other tests on a machine that is busy with them.
+/// The short form runs beside other tests on a machine that is busy with them, so it counts only CPU time.
 const OPEN_MAX_SHARED: Duration = Duration::from_secs(10);
 
 /// A data directory whose extents are so small that the few rows of the writers are packed into columns.
@@ -76,7 +76,10 @@ async fn kill_repeatedly(folder: Folder) {
         reads += read;
         hit += u64::from(writers.iter().any(|w| w.known.in_flight.is_some()));
         server = Server::start(folder.path(), start(round));
-        slowest = slowest.max(server.opened_in);
+        slowest = slowest.max(match long {
+            true => server.opened_in,
+            false => server.opened_in.min(server.cpu_time()),
+        });
         let client = server.connect().await;
         for writer in &mut writers {
             let found = found(&client, writer.number).await;

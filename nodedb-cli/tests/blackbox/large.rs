@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures::{SinkExt, TryStreamExt};
 use nodedb_client::Value;
@@ -14,7 +14,7 @@ use tokio_postgres::error::SqlState;
 use crate::disk::SmallDisk;
 use crate::http::{JSON, request};
 use crate::load::rows;
-use crate::server::{Folder, Server, serving};
+use crate::server::{Folder, HANG_MAX, Server, serving};
 use crate::workload::random::Random;
 use crate::{dump, resp};
 
@@ -177,10 +177,7 @@ async fn large_values_outgrow_memory_and_give_their_space_back() {
         if used < (8 * MIB) as f64 {
             break;
         }
-        assert!(
-            began.elapsed() < Duration::from_secs(60),
-            "{used} bytes stay in use"
-        );
+        assert!(began.elapsed() < HANG_MAX, "{used} bytes stay in use");
     }
     assert!(body(&client, 1).await == value);
 }
@@ -238,10 +235,7 @@ async fn large_values_pass_every_protocol_a_dump_and_a_backup() {
         .await
         .is_empty()
     {
-        assert!(
-            began.elapsed() < Duration::from_secs(60),
-            "the expired key stays"
-        );
+        assert!(began.elapsed() < HANG_MAX, "the expired key stays");
     }
 
     rows(&client, &back_up).await;
@@ -290,7 +284,7 @@ async fn a_stream_keeps_its_first_events_when_the_log_of_an_earlier_transaction_
         .join("wal/wal-00000001-00000-00000001.log")
         .exists()
     {
-        assert!(began.elapsed() < Duration::from_secs(60), "the log stays");
+        assert!(began.elapsed() < HANG_MAX, "the log stays");
         rows(&client, "CHECKPOINT").await;
     }
     rows(&client, "CREATE CHANGE STREAM s ON t").await;

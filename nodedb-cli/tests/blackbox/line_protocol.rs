@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::http::{Reply, request};
-use crate::server::{Folder, Server, Start, serving};
+use crate::server::{Folder, HANG_MAX, Server, Start, serving};
 
 async fn write(server: &Server, address: &str, points: &str) -> Reply {
     request(server, &format!("POST {address}"), "", points.as_bytes()).await
@@ -245,7 +245,7 @@ async fn points_come_over_tcp() {
     let begun = Instant::now();
     let count = "SELECT count(*) FROM pg_class WHERE relname = 'cpu'";
     while rows(&server, count).await[0][0] == 0 {
-        assert!(begun.elapsed() < Duration::from_secs(30));
+        assert!(begun.elapsed() < HANG_MAX);
         // reason: nobody is told when points over TCP are written.
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -257,7 +257,7 @@ async fn points_come_over_tcp() {
     let all = "SELECT host, v, note FROM cpu ORDER BY time";
     let expected = serde_json::json!([["a", 1, "one\ntwo"], ["b", 2, null], ["c", 3, null]]);
     while rows(&server, all).await != expected {
-        assert!(begun.elapsed() < Duration::from_secs(30));
+        assert!(begun.elapsed() < HANG_MAX);
         // reason: as above.
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -309,16 +309,19 @@ async fn rows_go_when_they_are_too_old() {
     let insert = format!(
         "INSERT INTO log SELECT now() - i * interval '1 second', i FROM generate_series(0, {oldest}) i"
     );
+    let before_insert = Instant::now();
     rows(&server, &insert).await;
     let begun = Instant::now();
     loop {
         let left = rows(&server, "SELECT count(*), max(n) < 1100 FROM log").await;
         if left[0][1] == true {
             let count = left[0][0].as_i64().unwrap_or_default();
-            assert!((950..=1100).contains(&count), "{left}");
+            // Each second makes one more row too old.
+            let least = 990 - before_insert.elapsed().as_secs() as i64;
+            assert!((least..=1100).contains(&count), "{left}");
             break;
         }
-        assert!(begun.elapsed() < Duration::from_secs(100), "{left}");
+        assert!(begun.elapsed() < HANG_MAX, "{left}");
         // reason: nothing tells when rows have gone.
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -346,7 +349,7 @@ async fn rows_stay_until_their_whole_period_is_too_old() {
     rows(&server, &insert).await;
     let begun = Instant::now();
     while rows(&server, "SELECT min(n) < 0 FROM log").await[0][0] == true {
-        assert!(begun.elapsed() < Duration::from_secs(100));
+        assert!(begun.elapsed() < HANG_MAX);
         // reason: nothing tells when rows have gone.
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -474,7 +477,7 @@ async fn a_deletion_that_has_waited_heeds_the_new_definition() {
         let mut ticks = tokio::time::interval(Duration::from_millis(50));
         let begun = Instant::now();
         while crate::load::rows(&other, sql).await.is_empty() {
-            assert!(begun.elapsed() < Duration::from_secs(60), "{sql}");
+            assert!(begun.elapsed() < HANG_MAX, "{sql}");
             ticks.tick().await;
         }
     };
@@ -512,21 +515,34 @@ async fn rows_that_cannot_be_deleted_keep_no_others() {
         "CREATE TABLE part (id int PRIMARY KEY REFERENCES t ON DELETE CASCADE)",
         "CREATE TABLE screw (part int REFERENCES part)",
         "INSERT INTO note VALUES (1); INSERT INTO part VALUES (2), (6); INSERT INTO screw VALUES (2)",
-        "CREATE TABLE cache (k int PRIMARY KEY, expires_at timestamptz) WITH (engine = 'kv')",
-        "INSERT INTO cache SELECT n, now() + interval '2 seconds' FROM generate_series(1, 900) n",
     ] {
         client.batch_execute(sql).await.expect(sql);
     }
     let locker = server.connect().await;
-    let lock = "BEGIN; SELECT FROM cache WHERE k <= 300 FOR UPDATE";
-    locker.batch_execute(lock).await.expect(lock);
-    let slow = "CREATE TABLE slow (at timestamptz) WITH (engine = 'timeseries', time_column = 'at', retention = '2 seconds')";
-    client.batch_execute(slow).await.expect(slow);
-    let fill =
-        "INSERT INTO slow SELECT now() + n * interval '1 microsecond' FROM generate_series(1, 8) n";
-    client.batch_execute(fill).await.expect(fill);
-    let lock = "SELECT FROM slow ORDER BY at LIMIT 1 FOR UPDATE";
-    locker.batch_execute(lock).await.expect(lock);
+    // The rows must be locked before they expire. If the machine is too slow for that, they get a longer life.
+    for seconds in (1..).map(|doublings| 1 << doublings) {
+        let begun = Instant::now();
+        for sql in [
+            "CREATE TABLE cache (k int PRIMARY KEY, expires_at timestamptz) WITH (engine = 'kv')",
+            &format!(
+                "CREATE TABLE slow (at timestamptz) WITH (engine = 'timeseries', time_column = 'at', retention = '{seconds} seconds')"
+            ),
+            &format!(
+                "INSERT INTO cache SELECT n, now() + interval '{seconds} seconds' FROM generate_series(1, 900) n"
+            ),
+            "INSERT INTO slow SELECT now() + n * interval '1 microsecond' FROM generate_series(1, 8) n",
+        ] {
+            client.batch_execute(sql).await.expect(sql);
+        }
+        let lock = "BEGIN; SELECT FROM cache WHERE k <= 300 FOR UPDATE; SELECT FROM slow ORDER BY at LIMIT 1 FOR UPDATE";
+        locker.batch_execute(lock).await.expect(lock);
+        if begun.elapsed() < Duration::from_secs(seconds) {
+            break;
+        }
+        for sql in ["ROLLBACK", "DROP TABLE cache", "DROP TABLE slow"] {
+            locker.batch_execute(sql).await.expect(sql);
+        }
+    }
     let keep = "ALTER TABLE t SET (retention = '1 second')";
     client.batch_execute(keep).await.expect(keep);
     let begun = Instant::now();
@@ -543,7 +559,7 @@ async fn rows_that_cannot_be_deleted_keep_no_others() {
         if left[0][0] == "1 2 4 99" && locked[0][0] == 1 && is_logged {
             break;
         }
-        assert!(begun.elapsed() < Duration::from_secs(60), "{left} {said}");
+        assert!(begun.elapsed() < HANG_MAX, "{left} {said}");
         // reason: nothing tells when rows have gone.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -4,7 +4,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
 use crate::import::text;
-use crate::server::{Folder, Server, serving};
+use crate::server::{Folder, HANG_MAX, Server, serving};
 
 /// Runs a line of `bash` in which `$0` is `ndb`. Returns the exit code and the output, with single spaces.
 fn run(folder: &Folder, line: &str) -> (Option<i32>, String) {
@@ -111,8 +111,8 @@ fn the_service_manager_hears_that_the_server_is_ready() {
     let socket = UnixDatagram::bind(&path).expect("a socket");
     let mut command = serving(&folder.path().join("data"), &["--cores", "1"]);
     let _server = Server::launch(command.env("NOTIFY_SOCKET", path)).expect("a server");
-    let (mut message, wait) = ([0; 64], std::time::Duration::from_secs(30));
-    socket.set_read_timeout(Some(wait)).expect("a timeout");
+    let mut message = [0; 64];
+    socket.set_read_timeout(Some(HANG_MAX)).expect("a timeout");
     let length = socket.recv(&mut message).expect("a message");
     assert_eq!(&message[..length], b"READY=1");
 }

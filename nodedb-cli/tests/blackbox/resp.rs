@@ -1,14 +1,14 @@
 //! Clients of Redis: beside SQL, over several cores, through kills, with rights, and with requests that are large or
 //! no requests at all.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use nodedb_testing::by_level;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::server::{Folder, Server, serving};
+use crate::server::{Folder, HANG_MAX, Server, serving};
 use crate::workload::random::Random;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -232,19 +232,26 @@ async fn commands_and_statements_count_together_through_kills() {
 
 /// How long a lock is held that nobody gives back.
 const HELD: Duration = Duration::from_millis(40);
+/// How often the clients get the lock, all together.
+const ACQUISITIONS: u64 = 30;
 
 /// Takes a lock again and again. Gives when each request was sent and answered that got it.
 async fn take_lock(
     server: &Server,
     number: usize,
     is_sql: bool,
-    over: &AtomicBool,
+    acquired: &AtomicU64,
 ) -> Vec<(Instant, Instant)> {
     let (mut client, sql) = (Client::connect(server).await, server.connect().await);
     let ms = HELD.as_millis();
     let mut taken = Vec::new();
-    while !over.load(Ordering::Relaxed) {
+    let mut waits_since = (0, Instant::now());
+    while let count @ ..ACQUISITIONS = acquired.load(Ordering::Relaxed) {
         let sent = Instant::now();
+        if count != waits_since.0 {
+            waits_since = (count, sent);
+        }
+        assert!(sent - waits_since.1 < HANG_MAX, "the lock does not expire");
         let has_it = if is_sql {
             let text = format!(
                 "INSERT INTO locks VALUES ('x', {number}, now() + interval '{ms} milliseconds') \
@@ -257,6 +264,7 @@ async fn take_lock(
         };
         if has_it {
             taken.push((sent, Instant::now()));
+            acquired.fetch_add(1, Ordering::Relaxed);
         }
     }
     taken
@@ -273,20 +281,16 @@ async fn a_lock_that_expires_has_one_holder() {
     .await
     .expect("a table");
     for is_sql in [false, true] {
-        let over = AtomicBool::new(false);
-        let clients = (0..5).map(|number| take_lock(&server, number, is_sql, &over));
-        let end = async {
-            // reason: rows expire as time passes.
-            tokio::time::sleep(Duration::from_millis(1500)).await;
-            over.store(true, Ordering::Relaxed);
-        };
-        let (taken, ()) = futures::join!(futures::future::join_all(clients), end);
+        let acquired = AtomicU64::new(0);
+        let clients = (0..5).map(|number| take_lock(&server, number, is_sql, &acquired));
+        let taken = futures::future::join_all(clients).await;
         let mut taken: Vec<_> = taken.into_iter().flatten().collect();
         taken.sort_by_key(|(_, answered)| *answered);
-        assert!(taken.len() > 5, "{} times", taken.len());
         for pair in taken.windows(2) {
+            // A late answer may belong to the earlier holder.
+            let first_sent = pair[0].0.min(pair[1].0);
             // The clock of the server counts whole milliseconds.
-            let apart = pair[1].1 - pair[0].0 + Duration::from_millis(1);
+            let apart = pair[1].1 - first_sent + Duration::from_millis(1);
             assert!(apart >= HELD, "{apart:?} apart, SQL: {is_sql}");
         }
     }

@@ -9,9 +9,9 @@ use nodedb_client::{
 };
 use nodedb_types::wire::{self, HEADER_BYTES, Header, Hello, Kind, Reader};
 
-use crate::server::{Folder, Server, Start};
+use crate::server::{Folder, HANG_MAX, Server, Start};
 
-const WAIT: Duration = Duration::from_secs(20);
+const WAIT: Duration = HANG_MAX;
 
 async fn start(folder: &Folder, statements: &[&str]) -> (Server, Client) {
     let start = Start {

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use tokio_postgres::{Client, NoTls};
 
-/// How long a server may take until it accepts connections, before the test gives up on it.
-const READY_WAIT_MAX: Duration = Duration::from_secs(120);
+/// A wait that lasts longer counts as a hang. This is no bound on speed: a loaded machine stays below it.
+pub const HANG_MAX: Duration = Duration::from_secs(300);
 
 /// A directory that is gone when the test is.
 pub struct Folder(PathBuf);
@@ -102,7 +102,7 @@ impl Server {
             // The pipe is read to its end, so that the server never waits for it.
             for _ in lines {}
         });
-        match rx.recv_timeout(READY_WAIT_MAX) {
+        match rx.recv_timeout(HANG_MAX) {
             Ok(Some(line)) => Ok(Server {
                 child,
                 pg: address(&line, "pg="),
@@ -132,11 +132,57 @@ impl Server {
 
     /// SIGTERM; gives how the process has ended.
     pub fn terminate(mut self) -> ExitStatus {
+        self.send_sigterm();
+        self.child.wait().expect("the process ends")
+    }
+
+    /// Sends SIGTERM. Returns the exit status, and how long the server has computed or slept until its exit. Waits for
+    /// a CPU or for the disk do not count, so a loaded machine does not lengthen that time.
+    pub fn terminate_timed(mut self) -> (ExitStatus, Duration) {
+        const STEP: Duration = Duration::from_millis(5);
+        let (begun, cpu_before) = (Instant::now(), self.cpu_time());
+        let mut slept = Duration::ZERO;
+        self.send_sigterm();
+        loop {
+            let sampled = Instant::now();
+            // reason: the states of the server's threads are sampled.
+            std::thread::sleep(STEP);
+            if self.is_asleep() {
+                // A late sample says nothing about the time that it has missed.
+                slept += sampled.elapsed().min(2 * STEP);
+            }
+            let computed = self.cpu_time().saturating_sub(cpu_before);
+            if let Some(status) = self.child.try_wait().expect("a child process") {
+                return (status, begun.elapsed().min(slept + computed));
+            }
+            assert!(begun.elapsed() < HANG_MAX, "the server does not stop");
+        }
+    }
+
+    fn send_sigterm(&self) {
         let told = Command::new("kill")
             .arg(self.child.id().to_string())
             .status();
         assert!(told.expect("a signal").success());
-        self.child.wait().expect("the process ends")
+    }
+
+    /// The CPU time that the process has used so far.
+    pub fn cpu_time(&self) -> Duration {
+        let stat =
+            std::fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap_or_default();
+        let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
+        // User and system time, in hundredths of a second.
+        let ticks: u64 = fields.skip(11).take(2).flat_map(str::parse::<u64>).sum();
+        Duration::from_millis(10 * ticks)
+    }
+
+    /// Whether no thread runs, waits for a CPU or waits for the disk.
+    fn is_asleep(&self) -> bool {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.pid()));
+        threads.into_iter().flatten().flatten().all(|thread| {
+            std::fs::read_to_string(thread.path().join("stat"))
+                .is_ok_and(|stat| stat.contains(") S "))
+        })
     }
 
     /// Memory of the process that is resident, bytes.

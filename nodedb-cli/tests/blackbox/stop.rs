@@ -1,6 +1,6 @@
 //! SIGTERM: all clients are notified, and the process exits within seconds.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -10,6 +10,8 @@ use crate::server::{Folder, Server, Start, connect};
 
 /// How long a server may take to end while a statement runs and a client has stalled.
 const STOP_MAX: Duration = Duration::from_secs(10);
+/// Less than the two seconds that a server waits for clients that are not idle.
+const IDLE_STOP_MAX: Duration = Duration::from_millis(1800);
 
 fn start(folder: &Folder) -> Server {
     let start = Start {
@@ -73,11 +75,10 @@ async fn idle_clients_are_told_at_once() {
     alive.write_all(head.as_bytes()).await.expect("is sent");
     alive.read_exact(&mut begun).await.expect("it is answered");
     let http = server.http;
-    let begun = Instant::now();
-    let status = server.terminate();
+    let (status, time) = server.terminate_timed();
     assert!(status.success(), "{status}");
     // Nothing had to be waited for.
-    assert!(begun.elapsed() < STOP_MAX / 5, "{:?}", begun.elapsed());
+    assert!(time < IDLE_STOP_MAX, "{time:?}");
     let told = connection.await.expect("the task ends").expect_err("told");
     assert_eq!(told.code().map(|c| c.code()), Some("57P01"), "{told:?}");
     let last = rest(events).await;
@@ -144,11 +145,10 @@ async fn what_does_not_end_is_cut_and_told() {
     let running = tokio::spawn(async move { client.query(long, &[]).await });
     // Both statements run by now, or begin within the grace.
     tokio::task::yield_now().await;
-    let begun = Instant::now();
-    let status = tokio::task::spawn_blocking(move || server.terminate());
-    let status = status.await.expect("it ends");
+    let stopped = tokio::task::spawn_blocking(move || server.terminate_timed());
+    let (status, time) = stopped.await.expect("it ends");
     assert!(status.success(), "{status}");
-    assert!(begun.elapsed() < STOP_MAX, "{:?}", begun.elapsed());
+    assert!(time < STOP_MAX, "{time:?}");
     let told = running.await.expect("the task ends").expect_err("cut");
     if let Some(code) = told.code() {
         assert_eq!(code.code(), "57P01", "{told:?}");

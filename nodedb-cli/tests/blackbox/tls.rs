@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nodedb_client::{Client as Sdk, SqlState, Value};
 use nodedb_testing::skip;
@@ -513,9 +513,9 @@ async fn garbage_in_place_of_a_handshake_does_no_harm() {
         good.expect("a handshake");
     }
     server.connect().await;
-    let begun = Instant::now();
-    assert!(server.terminate().success());
-    assert!(begun.elapsed() < STOP_MAX, "{:?}", begun.elapsed());
+    let (status, time) = server.terminate_timed();
+    assert!(status.success(), "{status}");
+    assert!(time < STOP_MAX, "{time:?}");
 }
 
 #[tokio::test]

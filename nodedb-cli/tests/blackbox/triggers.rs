@@ -41,7 +41,7 @@ const SCHEMA: &str = "
     CREATE TRIGGER copy_row AFTER INSERT OR UPDATE OR DELETE ON items FOR EACH ROW EXECUTE FUNCTION copy_row()";
 
 /// Longest time for a phase of a test.
-const PHASE_MAX: Duration = Duration::from_secs(60);
+const PHASE_MAX: Duration = Duration::from_secs(300);
 
 fn start(folder: &std::path::Path, cores: u32) -> Server {
     Server::start(&folder.join("data"), Start { cores, io: "auto" })

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use tokio_postgres::{Client, NoTls};
 
-use super::{Cluster, PATIENCE, grow, leader_of, ndb, printed, until};
+use super::{Cluster, grow, leader_of, ndb, printed, until};
 use crate::http::request;
 use crate::load::rows;
-use crate::server::{Folder, Server, address, serving};
+use crate::server::{Folder, HANG_MAX, Server, address, serving};
 
 fn text_of(log: &Path) -> String {
     std::fs::read_to_string(log).unwrap_or_default()
@@ -23,7 +23,7 @@ async fn until_logged(log: &Path, text: &str) {
     let began = Instant::now();
     while !text_of(log).contains(text) {
         assert!(
-            began.elapsed() < PATIENCE,
+            began.elapsed() < HANG_MAX,
             "no {text:?} in {}",
             text_of(log)
         );
@@ -80,7 +80,7 @@ async fn a_follower_that_lags_is_not_ready_and_does_not_lead() {
         Instant::now(),
     );
     while request(server, "GET /readyz", "", b"").await.body != "ready: leader\n" {
-        assert!(began.elapsed() < PATIENCE, "node {survivor} does not lead");
+        assert!(began.elapsed() < HANG_MAX, "node {survivor} does not lead");
         // reason: nothing tells a client of an election.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

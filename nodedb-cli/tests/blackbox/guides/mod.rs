@@ -7,6 +7,7 @@
 //! * `console`: lines that begin with `$ ` are run by a shell; what stands below them, if anything,
 //!   is the expected output. `ndb serve …` kills the node (`SIGKILL`) and starts it with these
 //!   options. The default ports stand for those that the node really has.
+//!   A command with `curl`'s `--max-time` ends when it has printed as many lines as are expected, not by the clock.
 //! * a block with a file's name after its language (`csv people.csv`) writes that file. In programs
 //!   (`.py`, `.js`) the default ports stand for the node's own, too.
 //! * `rust` blocks are excerpts of the SDK's example `guide`, which runs here, too.
@@ -20,13 +21,14 @@ mod page;
 #[path = "../../../../nodedb-client/examples/guide/steps.rs"]
 mod sdk;
 
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use nodedb_client::Client;
 use nodedb_testing::{is_full, skip};
 
-use crate::server::{Folder, Server};
+use crate::server::{Folder, HANG_MAX, Server};
 use page::{Action, Step, matches, steps, trimmed};
 
 /// What commands of pages may need, and how to see whether it is there, with the packages.
@@ -192,7 +194,14 @@ impl Place {
             }
             Action::Command(command) => {
                 let command = self.addressed(command);
-                let (output, good) = self.shell(&command);
+                let (output, good) = match (command.split_once("--max-time "), expected) {
+                    (Some((before, after)), Some(expected)) => {
+                        let after = after.trim_start_matches(|c: char| c.is_ascii_digit());
+                        let command = format!("{before}--max-time {}{after}", HANG_MAX.as_secs());
+                        (self.first_lines(&command, expected.lines().count()), true)
+                    }
+                    _ => self.shell(&command),
+                };
                 (self.known(output), good)
             }
         }
@@ -270,6 +279,19 @@ impl Place {
         let output = self.command("exec 2>&1\n", text).output().expect("a shell");
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         (text, output.status.success())
+    }
+
+    /// Runs a command until it has printed `count` lines, and returns them.
+    fn first_lines(&self, text: &str, count: usize) -> String {
+        let mut command = self.command("exec 2>&1\n", text);
+        let mut child = command.stdout(Stdio::piped()).spawn().expect("a shell");
+        let output = BufReader::new(child.stdout.take().expect("a pipe"));
+        let lines: Vec<String> = output.lines().map_while(Result::ok).take(count).collect();
+        // `timeout` passes the signal on to the whole pipeline.
+        let told = Command::new("kill").arg(child.id().to_string()).status();
+        told.expect("a signal");
+        child.wait().expect("the shell ends");
+        lines.join("\n")
     }
 
     /// A shell in the folder that finds `ndb`.

@@ -105,11 +105,7 @@ impl Target {
     }
 
     fn now(&self) -> Moment {
-        let stat = self.file("stat");
-        let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
-        // User and system time, in hundredths of a second.
-        let ticks: u64 = fields.skip(11).take(2).flat_map(str::parse::<u64>).sum();
-        Moment(Instant::now(), Duration::from_millis(10 * ticks))
+        Moment(Instant::now(), self.server.cpu_time())
     }
 
     fn since(&self, Moment(wall, cpu): Moment) -> Duration {

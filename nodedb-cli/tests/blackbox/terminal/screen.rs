@@ -4,13 +4,14 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::process::{Child, Command, ExitStatus};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use rustix::termios::{Winsize, tcsetwinsize};
 
+use crate::server::HANG_MAX;
+
 pub const COLUMNS: u16 = 80;
 const LINES: u16 = 40;
-const WAIT_MAX: Duration = Duration::from_secs(60);
 /// With this a program asks where the cursor is.
 const ASK_POSITION: &[u8] = b"\x1b[6n";
 
@@ -74,7 +75,7 @@ impl Terminal {
     }
 
     fn until(&mut self, what: &str, is_reached: impl Fn(&Terminal) -> bool) {
-        let deadline = Instant::now() + WAIT_MAX;
+        let deadline = Instant::now() + HANG_MAX;
         while !is_reached(self) {
             let first = self
                 .output
@@ -138,7 +139,7 @@ impl Terminal {
     /// Presses Ctrl-D.
     pub fn quit(mut self) -> ExitStatus {
         self.press("\x04");
-        while let Ok(byte) = self.output.recv_timeout(WAIT_MAX) {
+        while let Ok(byte) = self.output.recv_timeout(HANG_MAX) {
             self.take(byte);
         }
         self.child.wait().expect("it ends")
