@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nodedb_control::node::activity::Logging;
-use nodedb_control::session::settings::parse_duration;
 use nodedb_protocol::outbound::AllowList;
+use nodedb_query::settings::parse_duration;
 use nodedb_types::name::similar;
 use nodedb_types::{Failure, Result, SqlState, limits};
 

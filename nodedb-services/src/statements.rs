@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use nodedb_control::node::cancel::Deadline;
-use nodedb_control::node::plans::Prepared;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::Execution;
 use nodedb_control::session::services::{self, Services};
@@ -12,6 +11,7 @@ use nodedb_control::transaction::Command;
 use nodedb_control::transaction::routine_calls::{Invocation, Returned};
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::routine::EventFunction;
+use nodedb_query::plans::Prepared;
 use nodedb_sql::parse::Statement;
 use nodedb_types::{DataType, Failure, Result, Value};
 

@@ -13,8 +13,8 @@ use arrow::array::RecordBatch;
 use nodedb_expr::catalog::SessionInfo;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_planner::plan::{Plan, WritePlan};
-use nodedb_query::BindContext;
-use nodedb_query::Bound;
+use nodedb_query::plans::{Declared, Kind, Prepared};
+use nodedb_query::{BindContext, Bound};
 use nodedb_sql::build::Sql;
 use nodedb_sql::parse::Statement;
 use nodedb_types::access::Authority;
@@ -28,7 +28,6 @@ use super::read;
 use crate::catalog::Snapshot;
 use crate::catalog::policy_changes::Epoch;
 use crate::catalog::snapshot::SessionCatalog;
-use crate::node::plans::{Declared, Kind, Prepared};
 use crate::transaction::StatementContext;
 use crate::transaction::sequence_calls::{Calls, Mode};
 

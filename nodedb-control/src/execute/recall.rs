@@ -11,10 +11,11 @@ use nodedb_bridge::op::IndexRank;
 use nodedb_bridge::op::vector::{RecallSample, Search};
 use nodedb_bridge::plan::{Order, SetQuery, Source};
 use nodedb_bridge::request::{Op, Statement};
+use nodedb_query::settings::accuracy::Accuracy;
 use nodedb_types::limits::VECTOR_WALK_ROWS_MAX;
 use nodedb_types::{IndexId, Result};
 
-use crate::node::recall::{Accuracy, Kind};
+use crate::node::recall::Kind;
 use crate::transaction::StatementContext;
 
 /// Returns a nearest-neighbour query on the vector index `index` with its search effort set according to the session's

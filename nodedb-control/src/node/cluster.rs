@@ -12,16 +12,6 @@ use tokio::sync::watch;
 
 use super::recall_table::{batch_of, columns_of};
 
-/// Whether a session may run on a follower.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FollowerReads {
-    Off,
-    /// The session may run on a follower. Each statement sees every commit that was acknowledged before it began.
-    On,
-    /// The session may run on a follower, and reads what that follower has applied. It needs no leader.
-    Stale,
-}
-
 /// The interface through which sessions reach the Raft thread. The server provides it.
 pub trait Raft: Send + Sync {
     /// The number of this node.

@@ -15,7 +15,6 @@ pub mod live;
 pub mod locks;
 pub mod model;
 pub mod notifications;
-pub mod plans;
 pub mod polls;
 pub mod recall;
 mod recall_table;
@@ -42,6 +41,7 @@ use nodedb_bridge::share::Claimant;
 use nodedb_bridge::trace::Tracer;
 use nodedb_expr::catalog::environment::{Environment, RowIds};
 use nodedb_expr::catalog::{Files, SessionInfo, Sessions, Signal};
+use nodedb_query::plans::PlanCache;
 use nodedb_types::limits::KEPT_SHARE_OF_NODE;
 use nodedb_types::{
     ActorId, CollectionId, CommitTs, DatabaseId, Failure, Result, RoleId, SchemaVersion, SessionId,
@@ -60,7 +60,6 @@ use job::Jobs;
 use locks::advisory::Advisory;
 use locks::table::TableLocks;
 use locks::victims::Victims;
-use plans::PlanCache;
 use polls::Polls;
 use registry::Registry;
 

@@ -25,27 +25,6 @@ const IDLE_GAP_MAX: u32 = 256;
 /// The margin assumes that the next sample misses this share of its rows. Else a few perfect samples would pass.
 const ASSUMED_MISS: f64 = 0.3;
 
-/// How exact a session wants its nearest-neighbour searches.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Accuracy {
-    /// The target recall, from the setting `vector_recall`.
-    Recall(f32),
-    /// A fixed search effort, from the setting `hnsw.ef_search`.
-    Ef(u32),
-}
-
-impl Accuracy {
-    /// Creates an accuracy from a target recall. `None` unless the recall is above 0 and at most 1.
-    pub fn of_recall(recall: f32) -> Option<Accuracy> {
-        (recall > 0.0 && recall <= 1.0).then_some(Accuracy::Recall(recall))
-    }
-
-    /// Creates an accuracy from a value of `hnsw.ef_search`. `None` if it is outside pgvector's range of 1 to 1000.
-    pub fn of_ef(ef: u32) -> Option<Accuracy> {
-        (1..=1000).contains(&ef).then_some(Accuracy::Ef(ef))
-    }
-}
-
 /// A class of vector queries that share their recall samples. They use the same index, want a similar number of rows, and
 /// have similar filters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

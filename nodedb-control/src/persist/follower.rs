@@ -7,12 +7,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::runtime;
+use nodedb_query::settings::FollowerReads;
 use nodedb_types::{Collection, CommitTs, Failure, Result, SqlState};
 
 use super::scope::{self, Scope};
 use super::{boot, consumer, sequence};
 use crate::catalog::{self, Snapshot, system};
-use crate::node::cluster::{Cluster, FollowerReads, Role};
+use crate::node::cluster::{Cluster, Role};
 use crate::node::consumers::LogSamples;
 use crate::node::{Node, Worker};
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use nodedb_bridge::expression::RowTest;
 use nodedb_expr::name::denied;
 use nodedb_query::BindContext;
+use nodedb_query::settings::SESSION_USER;
 use nodedb_sql::name;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::Class;
@@ -18,7 +19,6 @@ use nodedb_types::role::Role;
 use nodedb_types::{ActorId, Collection, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::Session;
-use super::settings::SESSION_USER;
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_planner::plan::Plan;
+use nodedb_query::plans::{Declared, Prepared};
 use nodedb_query::{BindContext, Bound};
 use nodedb_sql::build::Sql;
 use nodedb_sql::parse::{self, Parsed, Statement};
@@ -26,7 +27,6 @@ use crate::execute::bulk;
 use crate::execute::compute::offload;
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
-use crate::node::plans::{Declared, Prepared};
 use crate::transaction::sequence_calls::Calls;
 
 /// A statement that was bound on another thread.

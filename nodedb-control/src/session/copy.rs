@@ -3,14 +3,11 @@
 //!
 //! `COPY FROM` is atomic. Each row goes through a parameterized `INSERT`, so types, NOT NULL and keys behave the same. A
 //! small input is written when it ends; a large one is streamed to the cores ([`Load`]). Errors name the line.
-//! `nodedb_types::delimited` and [`binary`] read the formats, and [`options`] validates the options.
+//! [`nodedb_query::copy`] validates the options and reads the formats.
 
-pub mod binary;
-mod columns;
 pub(super) mod file;
 mod large;
 mod merge;
-mod options;
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -20,8 +17,10 @@ use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::{LoadRow, OnConflict, RowAction, RowList, RowWrite, at_line};
 use nodedb_expr::catalog::{SessionInfo, Setting};
 use nodedb_planner::plan::{Command, WritePlan, WriteSource};
-use nodedb_query::BindContext;
-use nodedb_query::{Bound, NewRow, RowMaker, RowRules};
+use nodedb_query::copy::columns::{Columns, Input, named_type};
+use nodedb_query::copy::options::{Options, position};
+use nodedb_query::plans::{Kind, Prepared};
+use nodedb_query::{BindContext, Bound, NewRow, RowMaker, RowRules};
 use nodedb_sql::build::Sql;
 use nodedb_sql::parse::{self, Parsed};
 use nodedb_sql::statement::copy::{CopyFrom, CopyTo};
@@ -41,16 +40,13 @@ use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::node::Worker;
 use crate::node::activity::Running;
-use crate::node::plans::{Kind, Prepared};
 use crate::transaction::StatementContext;
 use crate::write;
 use crate::write::load::Load;
-use columns::{Columns, Input, named_type};
-use options::Options;
 
-pub use binary::ReadBinary;
 pub use merge::Merging;
-pub use options::OutOptions;
+pub use nodedb_query::copy::binary::ReadBinary;
+pub use nodedb_query::copy::options::OutOptions;
 
 /// A running `COPY FROM`, which receives rows.
 pub struct CopyIn {
@@ -394,18 +390,6 @@ fn positions(collection: &Collection, columns: &[ast::Ident]) -> Result<Vec<usiz
         positions.push(position);
     }
     Ok(positions)
-}
-
-fn position(collection: &Collection, name: &str) -> Result<usize> {
-    collection.target_column(name).ok_or_else(|| {
-        Failure::new(
-            SqlState::UndefinedColumn,
-            format!(
-                "column \"{name}\" of relation \"{}\" does not exist",
-                collection.name
-            ),
-        )
-    })
 }
 
 impl CopyIn {

@@ -12,6 +12,7 @@ use arrow::array::RecordBatch;
 use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_query::plans::Prepared;
 use nodedb_sql::name::fold;
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::cursor::{CursorStatement, Direction};
@@ -23,7 +24,6 @@ use super::execution::{Execution, Tag};
 use super::kept::Paused;
 use crate::node::cancel::Deadline;
 use crate::node::listed::{Details, Listing};
-use crate::node::plans::Prepared;
 
 struct Batch {
     rows: RecordBatch,

@@ -3,24 +3,22 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_query::settings::Settings;
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::database::{Action, DatabaseStatement, StoredSetting};
 use nodedb_sql::statement::role::RoleStatement;
 use nodedb_sql::statement::schema::SchemaStatement;
-use nodedb_types::Collection;
 use nodedb_types::notice::Level;
 use nodedb_types::role::{Right, Role};
-use nodedb_types::{DatabaseId, Failure, Result, SqlState};
+use nodedb_types::{Collection, DatabaseId, Failure, Result, SqlState};
 
 use super::Session;
 use super::execution::{Execution, Tag};
-use super::settings::Settings;
 use crate::catalog::Snapshot;
 use crate::catalog::object::Kind;
 use crate::ddl::{locks, statement};
 use crate::node::Worker;
-use crate::node::activity::Activity;
-use crate::node::activity::Origin;
+use crate::node::activity::{Activity, Origin};
 use crate::node::cancel::Deadline;
 use crate::persist::boot;
 

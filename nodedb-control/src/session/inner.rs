@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::account::MemoryAccount;
 use nodedb_query::Variables;
+use nodedb_query::plans::{Declared, Kind, Prepared};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::transaction::Control;
 use nodedb_types::limits::{ROUTINE_DEPTH_MAX, TURN_TARGET_US};
@@ -22,7 +23,6 @@ use super::execution::Execution;
 use super::notices::Notices;
 use super::routine::isolated;
 use crate::node::cancel::Deadline;
-use crate::node::plans::{Declared, Kind, Prepared};
 use crate::transaction::Command;
 
 /// A session's state for the routines that are currently running in it.
@@ -147,19 +147,6 @@ impl Inner {
 
 fn no_routine() -> Failure {
     Failure::internal("an inner statement outside of a routine")
-}
-
-impl Prepared {
-    /// Builds the parameter values of a statement that was bound with a routine's variables. `slots` has one value for each
-    /// variable.
-    pub fn arguments(&self, slots: &[Value]) -> Result<Arc<[Value]>> {
-        let value = |used: &nodedb_query::VariableUse| match (slots.get(used.slot), used.field) {
-            (Some(Value::Record(row)), Some(field)) => row.get(field),
-            (Some(value), _) => Ok(value.clone()),
-            _ => Err(Failure::internal("a variable without a value")),
-        };
-        self.variable_uses().iter().map(value).collect()
-    }
 }
 
 impl Session {

@@ -14,6 +14,7 @@ use nodedb_bridge::account::{Charge, MemoryAccount, MemoryPool};
 use nodedb_bridge::offload::Delegate;
 use nodedb_bridge::share::Claimant;
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_query::plans::Prepared;
 use nodedb_types::limits::{
     CURSOR_SHARE_OF_SESSION, CURSORS_PER_SESSION_MAX, KEPT_SHARE_OF_SESSION, KEPT_SHARE_OF_TREES,
     PAUSED_QUERY_BYTES, SETTINGS_BYTES_MAX,
@@ -23,7 +24,6 @@ use nodedb_types::{DataType, Failure, Result, SqlState};
 use super::Session;
 use super::statistics::Counted;
 use crate::node::Node;
-use crate::node::plans::Prepared;
 
 pub(super) struct Kept {
     account: Arc<MemoryAccount>,

@@ -6,7 +6,6 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | [`settings`] | `SET` and `SHOW` |
 //! | [`schema`] | schema changes |
 //! | [`utility`] | settings, jobs, descriptions |
 //! | [`copy`] | `COPY … FROM STDIN` |
@@ -58,7 +57,6 @@ mod row_size;
 mod schema;
 pub mod services;
 mod set_config;
-pub mod settings;
 mod statistics;
 mod temporary;
 mod trace;
@@ -77,6 +75,8 @@ use nodedb_bridge::share::Claimant;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::catalog::{ResultColumn, SessionInfo};
 use nodedb_planner::plan::{self, Plan, WritePlan};
+use nodedb_query::plans::{BoundVariables, Declared, Kind, Prepared};
+use nodedb_query::settings::{FollowerReads, Settings};
 use nodedb_query::{BindContext, Bound};
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::maintenance::Maintenance;
@@ -92,8 +92,6 @@ use crate::catalog::{Snapshot, system};
 use crate::execute::{export, read};
 use crate::node::activity::{Activity, Origin};
 use crate::node::cancel::{self, Deadline};
-use crate::node::cluster::FollowerReads;
-use crate::node::plans::{BoundVariables, Declared, Kind, Prepared};
 use crate::node::registry::Registered;
 use crate::node::{Counters, Worker};
 use crate::persist::{audit, follower};
@@ -105,7 +103,6 @@ use authority::redacted;
 use compute::Offloaded;
 use execution::{Execution, Tag};
 use routine::calling;
-use settings::Settings;
 
 pub use self::authority::may_connect;
 
@@ -185,7 +182,7 @@ impl Session {
             role: role.id,
             session_user: role.name.to_string(),
             database: worker.catalog.load().database().name.to_string(),
-            server_version: settings::SERVER_VERSION.to_owned(),
+            server_version: nodedb_query::settings::SERVER_VERSION.to_owned(),
             process_id: registered.id.0 as i32,
             style: settings.style().clone(),
             text: settings.text().clone(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::fold;
 use nodedb_sql::parse::{self, Parsed};
@@ -20,7 +21,6 @@ use super::kept::KeptStatement;
 use crate::ddl::table::create::declared;
 use crate::node::cancel::Deadline;
 use crate::node::listed::{Details, Listing};
-use crate::node::plans::{Kind, Prepared};
 
 /// A statement that was prepared with the SQL command `PREPARE`.
 pub(super) struct NamedStatement {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::{offload, runtime};
+use nodedb_query::plans::Prepared;
 use nodedb_sql::build::cache_key;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::database;
@@ -28,7 +29,6 @@ use crate::ddl::table::{create, materialized, rewrite};
 use crate::ddl::{attempt, consumer, quota, statement};
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
-use crate::node::plans::Prepared;
 use crate::transaction::locks::table;
 use crate::transaction::{StatementContext, Transaction};
 use crate::write::audit::By;

@@ -10,6 +10,7 @@ use nodedb_bridge::plan::RowWrite;
 use nodedb_bridge::trace::{Span, SpanContext};
 use nodedb_expr::catalog::{ResultColumn, SessionInfo};
 use nodedb_expr::routine::EventFunction;
+use nodedb_query::plans::Prepared;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::transaction::Modes;
 use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
@@ -19,7 +20,6 @@ use super::execution::Execution;
 use crate::catalog::policy_changes::Epoch;
 use crate::catalog::system::SCHEDULE_RUNS;
 use crate::node::cancel::Deadline;
-use crate::node::plans::Prepared;
 use crate::transaction::routine_calls::{Invocation, Returned};
 use crate::transaction::{Command, StatementContext};
 

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use nodedb_query::settings::lock_timeouts::LockTimeouts;
 use nodedb_sql::build::Sql;
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_sql::statement::sequence::{Action, SequenceStatement};
@@ -25,7 +26,7 @@ use crate::ddl::table::rewrite;
 use crate::ddl::{attempt, cascade};
 use crate::execute::nested::RunAs;
 use crate::node::cancel::{Cancel, Deadline};
-use crate::transaction::{LockTimeouts, Transaction};
+use crate::transaction::Transaction;
 use crate::write::WholeStatement;
 
 /// The name of a relation in the session's own schema. 42P16 when another schema is given.

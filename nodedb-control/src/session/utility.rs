@@ -6,6 +6,8 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_bridge::request::Op;
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_query::plans::Prepared;
+use nodedb_query::settings::Settings;
 use nodedb_sql::name;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::cursor::CursorStatement;
@@ -19,7 +21,6 @@ use sqlparser::ast;
 use super::copy::file;
 use super::execution::{Execution, Tag};
 use super::routine::definition;
-use super::settings::Settings;
 use super::{
     Session, access_token, backup, check, explain, plpgsql, services, set_config, temporary,
 };
@@ -29,7 +30,6 @@ use crate::catalog::system::COUNTERS;
 use crate::ddl;
 use crate::node::cancel::Deadline;
 use crate::node::job::JobState;
-use crate::node::plans::Prepared;
 use crate::node::restored;
 use crate::persist::{self, store};
 use crate::write::audit::By;
@@ -387,7 +387,8 @@ impl Session {
                         let role = self.settings.role().unwrap_or("none").to_owned();
                         let user = self.settings.session_user().to_owned();
                         self.settings.reset_all();
-                        self.settings.set(super::settings::SESSION_USER, &user)?;
+                        self.settings
+                            .set(nodedb_query::settings::SESSION_USER, &user)?;
                         self.settings.set("role", &role)?;
                     }
                 }

@@ -8,18 +8,19 @@ use std::sync::Arc;
 
 use nodedb_bridge::request::Statement;
 use nodedb_expr::catalog::{SessionInfo, Setting};
+use nodedb_query::settings::accuracy::Accuracy;
+use nodedb_query::settings::lock_timeouts::LockTimeouts;
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{CollectionId, Failure, Result, SchemaVersion, SqlState};
 
+use super::Command;
 use super::locks::advisory::SessionLocks;
 use super::read_set::Reads;
 use super::routine_calls::RoutineCalls;
 use super::sequence_calls::Calls;
-use super::{Command, LockTimeouts};
 use crate::catalog::policy_changes::Epoch;
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
-use crate::node::recall::Accuracy;
 
 /// Collections that a statement names, each with the schema version it was prepared for.
 pub type SchemaVersions = Arc<[(CollectionId, SchemaVersion)]>;

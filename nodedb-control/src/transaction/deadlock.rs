@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 use futures::future::{Either, select};
 use nodedb_bridge::plan::LockWait;
 use nodedb_bridge::request::Op;
+use nodedb_query::settings::lock_timeouts::LockTimeouts;
 use nodedb_types::{Failure, Result, SqlState, TxnId};
 
-use super::{Command, LockTimeouts, StatementContext};
+use super::{Command, StatementContext};
 use crate::node::activity::RowLockWait;
 
 /// Later checks are this many times further apart than the first. The transaction that closes a cycle finds it, so they

@@ -30,6 +30,7 @@ use nodedb_bridge::plan::{
     CommandNumber, Expected, Finish, Outcome, SchemaStep, StagedRow, TransactionRef, Undo, Validate,
 };
 use nodedb_bridge::request::Op;
+use nodedb_query::settings::lock_timeouts::LockTimeouts;
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{
     CollectionId, CommitTs, CoreId, Failure, Result, SchemaVersion, ShardId, SqlState, TxnId,
@@ -38,10 +39,9 @@ use nodedb_types::{
 
 use crate::catalog::pending::{Leftover, Pending};
 use crate::catalog::{Snapshot, stream_history};
-use crate::node::Worker;
 use crate::node::locks::advisory;
 use crate::node::notifications::Ticket;
-use crate::node::sync;
+use crate::node::{Worker, sync};
 use crate::persist::{audit, cores};
 use crate::transaction::locks::table::Held;
 use deferred::Deferred;
@@ -53,27 +53,6 @@ pub use context::{SchemaVersions, ShownSettings, StatementContext};
 /// Up to this many rows, the last core logs its rows together with the decision, which saves a flush and two messages.
 /// Larger transactions are logged by all cores in parallel.
 const SMALL_ROWS_MAX: u64 = 256;
-
-/// How long a statement waits for a lock before it looks for a deadlock, unless the session says it.
-const DEADLOCK_AFTER_NS: u64 = 100_000_000;
-
-/// How long statements wait for locks.
-#[derive(Clone, Copy, Debug)]
-pub struct LockTimeouts {
-    /// The time after which a lock wait fails with 55P03, in nanoseconds.
-    pub lock_timeout_ns: Option<u64>,
-    /// The time after which a lock wait checks for a deadlock, in nanoseconds. `None` disables the check.
-    pub deadlock_after_ns: Option<u64>,
-}
-
-impl Default for LockTimeouts {
-    fn default() -> LockTimeouts {
-        LockTimeouts {
-            lock_timeout_ns: None,
-            deadlock_after_ns: Some(DEADLOCK_AFTER_NS),
-        }
-    }
-}
 
 struct Savepoint {
     name: String,

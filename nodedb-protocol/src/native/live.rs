@@ -5,9 +5,9 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_control::node::plans::Prepared;
 use nodedb_control::session::Session;
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_query::plans::Prepared;
 use nodedb_services::live::{Event, LiveQueries, Update};
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
 use nodedb_types::wire::Kind;

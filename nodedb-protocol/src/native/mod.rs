@@ -18,13 +18,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
-use nodedb_types::access_token;
+use nodedb_control::execute::bulk;
+use nodedb_control::node::activity::{Origin, Protocol};
+use nodedb_control::node::{Counters, Worker};
+use nodedb_control::session::Session;
+use nodedb_control::session::execution::{Execution, Tag};
+use nodedb_control::session::transaction::{Status, idle_in_transaction};
+use nodedb_control::shutdown::{self, FAREWELL};
+use nodedb_query::plans::Prepared;
+use nodedb_sql::parse::Statement;
+use nodedb_sql::statement::transaction::Modes;
 use nodedb_types::database::DEFAULT_DATABASE;
 use nodedb_types::role::Role;
 use nodedb_types::wire::{
     self, Challenge, Done, HEADER_BYTES, Header, Hello, Kind, Login, Request, Writer,
 };
-use nodedb_types::{Collection, Failure, Result, SqlState, Value};
+use nodedb_types::{Collection, Failure, Result, SqlState, Value, access_token};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 
@@ -35,16 +44,6 @@ use crate::relay;
 use crate::shared::Listening;
 use crate::stream::Stream;
 use answer::{PIECE_BYTES, RowWriter};
-use nodedb_control::execute::bulk;
-use nodedb_control::node::activity::{Origin, Protocol};
-use nodedb_control::node::plans::Prepared;
-use nodedb_control::node::{Counters, Worker};
-use nodedb_control::session::Session;
-use nodedb_control::session::execution::{Execution, Tag};
-use nodedb_control::session::transaction::{Status, idle_in_transaction};
-use nodedb_control::shutdown::{self, FAREWELL};
-use nodedb_sql::parse::Statement;
-use nodedb_sql::statement::transaction::Modes;
 
 /// Requests read ahead of the one that runs.
 const AHEAD_MAX: usize = 64;

@@ -11,31 +11,28 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
+use nodedb_control::node::activity::{Origin, Protocol};
+use nodedb_control::node::{Counters, Worker, cluster};
+use nodedb_control::persist::follower;
+use nodedb_control::session::Session;
+use nodedb_control::session::transaction::idle_in_transaction;
+use nodedb_control::shutdown::{self, FAREWELL};
+use nodedb_query::settings::FollowerReads;
 use nodedb_types::role::Role;
 use nodedb_types::scram::{BOUND_MECHANISM, MECHANISM};
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::copy::{copy, copy_to};
-use super::encryption;
 use super::extended::{Extended, NextStep, execute};
 use super::frame::{self, Message, Opening};
-use super::notifications;
 use super::reply::{self, Authentication, Severity};
 use super::results::{Stop, show, watched};
 use super::socket::{End, Socket};
-use super::value;
+use super::{encryption, notifications, value};
 use crate::login::{self, Demand};
 use crate::relay::{self, Upstream};
 use crate::shared::Listening;
 use crate::stream::Stream;
-
-use nodedb_control::node::activity::{Origin, Protocol};
-use nodedb_control::node::cluster;
-use nodedb_control::node::{Counters, Worker};
-use nodedb_control::persist::follower;
-use nodedb_control::session::Session;
-use nodedb_control::session::transaction::idle_in_transaction;
-use nodedb_control::shutdown::{self, FAREWELL};
 
 /// The newest protocol version that is spoken: 3.2.
 const VERSION: u32 = 3 << 16 | 2;
@@ -241,8 +238,8 @@ async fn reads_here(worker: &Worker, parameters: &[(String, String)]) -> Result<
         return Ok(false);
     };
     let settings = settings(parameters)?;
-    match cluster::FollowerReads::among(settings.iter().map(|(n, v)| (n.as_str(), v.as_str())))? {
-        cluster::FollowerReads::Off => return Ok(false),
+    match FollowerReads::among(settings.iter().map(|(n, v)| (n.as_str(), v.as_str())))? {
+        FollowerReads::Off => return Ok(false),
         mode => follower::prepare_read(worker, cluster, mode).await?,
     }
     Ok(true)

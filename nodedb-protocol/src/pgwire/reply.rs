@@ -269,7 +269,7 @@ pub fn failure(
             field(b'P', &(position + offset).to_string());
         }
         // Drivers prepare a statement again when they see the name of this function of PostgreSQL.
-        if failure.message() == nodedb_control::node::plans::SHAPE_CHANGED {
+        if failure.message() == nodedb_query::plans::SHAPE_CHANGED {
             field(b'R', "RevalidateCachedQuery");
         }
         let object = failure.object();

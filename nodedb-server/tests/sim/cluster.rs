@@ -18,11 +18,12 @@ use futures::future::BoxFuture;
 use nodedb_bridge::clock::TimeSource;
 use nodedb_bridge::replica::{Difference, Digest, NodeInfo, Replica};
 use nodedb_cluster::link::{self, Body, Command, Link, Sequence};
-use nodedb_control::node::cluster::{Cluster, FollowerReads, Raft, Role};
+use nodedb_control::node::cluster::{Cluster, Raft, Role};
 use nodedb_control::persist::follower;
 use nodedb_data::io::sim::TearVariant;
 use nodedb_data::wal::RecordKind;
 use nodedb_data::wal::codec::records_of;
+use nodedb_query::settings::FollowerReads;
 use nodedb_testing::by_level;
 use nodedb_types::{CommitTs, Result, SqlState};
 

@@ -64,7 +64,10 @@ const ORDERS: &[(&str, &str)] = &[
         "buffers client_certificate client_schema text_file tls listener outbound line otlp \
          pgwire resp http native relayed",
     ),
-    ("nodedb-query", "context catalog_tables bind"),
+    (
+        "nodedb-query",
+        "copy settings context catalog_tables bind plans",
+    ),
     (
         "nodedb-server",
         "data_dir local_models planted time backup log processors config certificate jobs memory \

@@ -2,10 +2,10 @@
 
 use nodedb_bridge::plan::at_line;
 use nodedb_planner::plan::Cost;
+use nodedb_query::copy::columns::Input;
 use nodedb_types::{Result, Value, budget};
 
 use super::CopyIn;
-use super::columns::Input;
 use crate::execute::compute::offload;
 
 impl CopyIn {

@@ -9,15 +9,14 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::{Registry, ResultColumn};
 use nodedb_expr::expr::simple::SimpleExpression;
-use nodedb_query::BindContext;
+use nodedb_query::plans::Prepared;
 use nodedb_query::plpgsql::{column_type, named_type, row_type};
-use nodedb_query::{Shape, Variable, no_record_field};
+use nodedb_query::{BindContext, Shape, Variable, no_record_field};
 use nodedb_sql::parse::Parsed;
 use nodedb_sql::plpgsql::{Body, INITIALIZATION, Slot, Type, compilation_context};
 use nodedb_types::datatype::{Field, Pin, RowType};
 use nodedb_types::{DataType, Failure, Result, SessionId};
 
-use crate::node::plans::Prepared;
 use crate::session::Session;
 
 /// The type of `TG_ARGV`.

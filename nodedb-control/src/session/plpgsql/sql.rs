@@ -7,6 +7,7 @@ use std::sync::Arc;
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::simple::{Inputs, assigned};
+use nodedb_query::plans::{Kind, Prepared};
 use nodedb_query::{Conflict, Variable, VariableUse, Variables};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::plpgsql::{IntoClause, Rows, SqlId, Target};
@@ -17,7 +18,6 @@ use super::compiled::{Layout, Plan, VariableType};
 use super::cursor::RowReader;
 use super::frame::Frame;
 use super::machine::{HEAVY_WORK, Machine};
-use crate::node::plans::{Kind, Prepared};
 use crate::session::Session;
 use crate::session::execution::Tag;
 

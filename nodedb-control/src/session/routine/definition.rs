@@ -1,5 +1,6 @@
 //! `CREATE`, `ALTER` and `DROP` of routines. The session checks their `SET` clauses, and `ddl` does the rest.
 
+use nodedb_query::settings::Settings;
 use nodedb_sql::statement::routine::{Alteration, RoutineOption, RoutineStatement};
 use nodedb_types::Result;
 use nodedb_types::name::{OWN_TEMPORARY, SearchPath};
@@ -7,7 +8,6 @@ use nodedb_types::name::{OWN_TEMPORARY, SearchPath};
 use crate::ddl::object::routine;
 use crate::node::cancel::Deadline;
 use crate::session::execution::Execution;
-use crate::session::settings::Settings;
 use crate::session::{Session, temporary};
 
 pub(in crate::session) async fn change_routine(

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use nodedb_query::settings::Settings;
 use nodedb_sql::name::ident;
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
 use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
@@ -14,7 +15,6 @@ use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
 use super::Definer;
 use crate::session::Session;
 use crate::session::cursor::Named;
-use crate::session::settings::Settings;
 
 /// A guard under which a routine runs as another role, isolated from the session's search path and temporary objects.
 /// Dropping it restores the session, even if the call is abandoned.

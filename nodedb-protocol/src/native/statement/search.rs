@@ -1,6 +1,6 @@
 //! The syntax trees of fusion, computed columns and `EXPLAIN WHY`, and the accuracy that a request asks for.
 
-use nodedb_control::node::recall::Accuracy;
+use nodedb_query::settings::accuracy::Accuracy;
 use nodedb_types::wire::{self, Computed, Fusion, Request};
 use nodedb_types::{Failure, Result, SqlState, Value};
 use sqlparser::ast::{

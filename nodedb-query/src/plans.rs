@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::{CatalogType, ResultColumn, SessionInfo};
-use nodedb_query::{Bound, VariableUse, Variables};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::ExplainOptions;
 use nodedb_types::limits::{
@@ -21,7 +20,9 @@ use nodedb_types::limits::{
 };
 use nodedb_types::name::SearchPath;
 use nodedb_types::text::Style;
-use nodedb_types::{DataType, DatabaseId, Failure, Result, RoleId, SqlState};
+use nodedb_types::{DataType, DatabaseId, Failure, Result, RoleId, SqlState, Value};
+
+use crate::{Bound, VariableUse, Variables};
 
 /// The declared parameter types or routine variables with which a statement is bound.
 #[derive(Clone, Copy)]
@@ -43,11 +44,11 @@ impl<'a> Declared<'a> {
     pub fn bind(
         self,
         statement: &sqlparser::ast::Statement,
-        context: &nodedb_query::BindContext<'_>,
+        context: &crate::BindContext<'_>,
     ) -> Result<Bound> {
         match self.variables {
-            Some(variables) => nodedb_query::bind_with(statement, variables, context),
-            None => nodedb_query::bind(statement, self.hints, context),
+            Some(variables) => crate::bind_with(statement, variables, context),
+            None => crate::bind(statement, self.hints, context),
         }
     }
 }
@@ -155,7 +156,7 @@ impl Prepared {
 
     /// Fails with 0A000 unless the statement's parameter types and result columns equal the given ones, which the client
     /// was told earlier.
-    pub(crate) fn check_shape(
+    pub fn check_shape(
         &self,
         parameters: &[DataType],
         columns: Option<&[ResultColumn]>,
@@ -334,6 +335,19 @@ impl PlanCache {
     fn tick(&self) -> u64 {
         self.uses.set(self.uses.get() + 1);
         self.uses.get()
+    }
+}
+
+impl Prepared {
+    /// Builds the parameter values of a statement that was bound with a routine's variables. `slots` has one value for each
+    /// variable.
+    pub fn arguments(&self, slots: &[Value]) -> Result<Arc<[Value]>> {
+        let value = |used: &crate::VariableUse| match (slots.get(used.slot), used.field) {
+            (Some(Value::Record(row)), Some(field)) => row.get(field),
+            (Some(value), _) => Ok(value.clone()),
+            _ => Err(Failure::internal("a variable without a value")),
+        };
+        self.variable_uses().iter().map(value).collect()
     }
 }
 

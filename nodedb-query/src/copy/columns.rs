@@ -63,7 +63,7 @@ impl Input {
 
 /// Returns a column's catalog type if the column's values are given as object names, as for `regclass`. The `INSERT` that
 /// `COPY` runs resolves these names.
-pub(super) fn named_type(column: &Column) -> Option<CatalogType> {
+pub fn named_type(column: &Column) -> Option<CatalogType> {
     column.shown_as.filter(|of| {
         matches!(
             of,
@@ -177,6 +177,6 @@ impl Columns {
     }
 }
 
-pub(super) fn bad(message: impl Into<String>) -> Failure {
+pub fn bad(message: impl Into<String>) -> Failure {
     Failure::new(SqlState::BadCopyFormat, message)
 }

@@ -317,7 +317,7 @@ fn marked(
     let mut marks = vec![false; positions.len()];
     for ident in named {
         let name = name::fold(ident)?;
-        let position = super::position(collection, &name)?;
+        let position = position(collection, &name)?;
         let at = positions.iter().position(|p| *p == position);
         let at = at.ok_or_else(|| {
             Failure::new(
@@ -331,4 +331,17 @@ fn marked(
         marks[at] = true;
     }
     Ok(marks)
+}
+
+/// The position of a column that a statement names. Fails with 42703 if there is none.
+pub fn position(collection: &Collection, name: &str) -> Result<usize> {
+    collection.target_column(name).ok_or_else(|| {
+        Failure::new(
+            SqlState::UndefinedColumn,
+            format!(
+                "column \"{name}\" of relation \"{}\" does not exist",
+                collection.name
+            ),
+        )
+    })
 }

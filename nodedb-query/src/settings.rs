@@ -3,7 +3,9 @@
 //! A value that would change nothing although it should is refused with 0A000, an unknown name with 42704. PostgreSQL's
 //! settings that cannot change an answer are in [`ineffective`] (Q1).
 
+pub mod accuracy;
 mod ineffective;
+pub mod lock_timeouts;
 mod restrictions;
 mod style;
 
@@ -24,16 +26,15 @@ use nodedb_types::text::Style;
 use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{Failure, Result, SqlState};
 
-use crate::node::cluster::FollowerReads;
-use crate::node::recall::Accuracy;
-use crate::transaction::LockTimeouts;
+use accuracy::Accuracy;
+use lock_timeouts::LockTimeouts;
 use restrictions::{RESTRICTED_KINDS, TRUSTED_OWNERS, relation_kinds, role_names};
 
 /// The server version that clients see: the PostgreSQL release that NodeDB is compatible with, followed by NodeDB's own
 /// version.
 pub const SERVER_VERSION: &str = concat!("15.0 (NodeDB ", env!("CARGO_PKG_VERSION"), ")");
 
-pub(super) const SESSION_USER: &str = "session_authorization";
+pub const SESSION_USER: &str = "session_authorization";
 const EF_SEARCH: &str = "hnsw.ef_search";
 const SYSTEM_TIME: &str = "system_time";
 const VECTOR_RECALL: &str = "vector_recall";
@@ -252,7 +253,7 @@ impl Settings {
     }
 
     /// Turns `in_hot_standby` on, to show that the session runs on a follower.
-    pub(super) fn set_on_follower(&mut self) {
+    pub fn set_on_follower(&mut self) {
         Arc::make_mut(&mut self.values).insert("in_hot_standby".to_owned(), "on".to_owned());
     }
 
@@ -617,7 +618,7 @@ impl Settings {
 }
 
 /// Fails with 54000 if `bytes` exceeds the memory limit for the settings of one session.
-pub(super) fn check_settings_bytes(bytes: usize) -> Result<()> {
+pub fn check_settings_bytes(bytes: usize) -> Result<()> {
     if bytes <= SETTINGS_BYTES_MAX {
         return Ok(());
     }
@@ -814,6 +815,16 @@ fn moment(value: &str) -> std::result::Result<String, Refusal> {
         true => Ok(value.to_owned()),
         false => Err(Refusal::Invalid),
     }
+}
+
+/// Whether a session may run on a follower.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FollowerReads {
+    Off,
+    /// The session may run on a follower. Each statement sees every commit that was acknowledged before it began.
+    On,
+    /// The session may run on a follower, and reads what that follower has applied. It needs no leader.
+    Stale,
 }
 
 #[cfg(test)]

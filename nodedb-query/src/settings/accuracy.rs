@@ -1,0 +1,22 @@
+//! The settings `vector_recall` and `hnsw.ef_search` as one value.
+
+/// How exact a session wants its nearest-neighbour searches.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Accuracy {
+    /// The target recall, from the setting `vector_recall`.
+    Recall(f32),
+    /// A fixed search effort, from the setting `hnsw.ef_search`.
+    Ef(u32),
+}
+
+impl Accuracy {
+    /// Creates an accuracy from a target recall. `None` unless the recall is above 0 and at most 1.
+    pub fn of_recall(recall: f32) -> Option<Accuracy> {
+        (recall > 0.0 && recall <= 1.0).then_some(Accuracy::Recall(recall))
+    }
+
+    /// Creates an accuracy from a value of `hnsw.ef_search`. `None` if it is outside pgvector's range of 1 to 1000.
+    pub fn of_ef(ef: u32) -> Option<Accuracy> {
+        (1..=1000).contains(&ef).then_some(Accuracy::Ef(ef))
+    }
+}
