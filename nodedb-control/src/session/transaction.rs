@@ -9,6 +9,7 @@ use std::time::Duration;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::RowWrite;
 use nodedb_planner::plan::WritePlan;
+use nodedb_query::settings::{Settings, check_settings_bytes};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::transaction::{Control, Isolation, Modes};
 use nodedb_types::schema::ReferenceTiming;
@@ -16,7 +17,6 @@ use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
 use super::authority::redacted;
 use super::execution::{Execution, Tag};
-use super::settings::{Settings, check_settings_bytes};
 use super::{Session, temporary};
 use crate::ddl::table::partition::inherit::with_those_of_partitions;
 use crate::node::activity::Protocol;
@@ -106,9 +106,9 @@ impl Session {
     }
 
     /// Whether the statements of one query text must run as one transaction. That is so if there are several, and one of
-    /// them writes, locks, or begins or ends a transaction.
+    /// them writes, locks, begins or ends a transaction, or is like `SET LOCAL`.
     pub fn are_together(all: &[std::sync::Arc<Parsed>]) -> bool {
-        all.len() > 1 && all.iter().any(|p| p.acts())
+        all.len() > 1 && all.iter().any(|p| p.acts() || p.has_local_effect())
     }
 
     /// Begins an implicit transaction, which ends with the client's current message. Does nothing if a transaction is open.

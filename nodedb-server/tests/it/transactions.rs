@@ -786,3 +786,26 @@ fn waiters_for_a_row_take_turns() {
         assert!(turns.iter().all(|turns| *turns >= 5), "{turns:?}");
     });
 }
+
+#[test]
+fn a_local_effect_lasts_for_the_statements_of_its_message() {
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    block_on(async {
+        let client = connect(&node).await;
+        rows(&client, "CREATE ROLE guest").await;
+        let own = rows(&client, "SELECT current_user").await;
+        for (message, last) in [
+            ("SET LOCAL ROLE guest; SELECT current_user", "guest"),
+            (
+                "SELECT set_config('role', 'guest', true); SELECT current_user",
+                "guest",
+            ),
+            ("DECLARE c CURSOR FOR SELECT 7; FETCH c", "7"),
+        ] {
+            let all = rows(&client, message).await;
+            assert_eq!(all.last().map(String::as_str), Some(last), "{message}");
+            assert_eq!(rows(&client, "SELECT current_user").await, own);
+        }
+    });
+}

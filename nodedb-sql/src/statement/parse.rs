@@ -16,12 +16,15 @@ use sqlparser::tokenizer::{Location, Token, TokenWithSpan};
 use crate::dialect::NodeDialect;
 use crate::grammar::{Grammar, ParseError, ParseResult, is};
 use crate::rewrite::rewrite;
-pub use crate::statement::Statement;
+use crate::statement::cursor::CursorStatement;
 use crate::statement::object::ObjectStatement;
 use crate::statement::schema::SchemaStatement;
+use crate::statement::setting::SettingStatement;
 use crate::statement::{self, Class, Syntax};
 use crate::tokens::{LineStarts, tokenize};
 use crate::{limits, query, unsupported};
+
+pub use crate::statement::Statement;
 
 /// How deep the parser may recurse; a nested parenthesis takes several levels. The depth that
 /// users meet is `limits::STATEMENT_DEPTH_MAX`.
@@ -93,6 +96,23 @@ impl Parsed {
             || self.writes()
             || matches!(self.statement, Statement::Notification(_))
             || matches!(self.syntax.class, Class::Transaction | Class::Prepared)
+    }
+
+    /// Whether the statement may have an effect that ends with its transaction, such as `SET LOCAL`. The statements that a
+    /// client sends together with it must then be in that transaction.
+    pub fn has_local_effect(&self) -> bool {
+        match &self.statement {
+            Statement::Setting(setting) => matches!(
+                **setting,
+                SettingStatement::Set { is_local: true, .. }
+                    | SettingStatement::SetZoneOffset { is_local: true, .. }
+            ),
+            Statement::Cursor(cursor) => {
+                matches!(**cursor, CursorStatement::Declare { is_held: false, .. })
+            }
+            Statement::SetConfig(_) => true,
+            _ => false,
+        }
     }
 }
 

@@ -31,6 +31,10 @@ pub(in crate::pgwire) async fn execute(
     });
     let (mut execution, rest) = match state {
         Run::Waiting => {
+            // Its effect must last until the Sync.
+            if statement.parsed.has_local_effect() {
+                session.begin_implicit();
+            }
             session.is_pausing = rows_max > 0 && session.is_in_transaction() && !statement.writes();
             let run = {
                 let run = pin!(session.run(statement, &portal.parameters));
