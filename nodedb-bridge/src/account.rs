@@ -25,8 +25,8 @@ const KEPT_BYTES: usize = 1 << 20;
 
 static AFTER_PEAK: OnceLock<Thread> = OnceLock::new();
 
-/// Registers a thread to be unparked whenever a memory pool's use falls from over a quarter of its limit to under an
-/// eighth. After such a peak, the allocator holds much free memory. Only the first call has an effect.
+/// Registers a thread to be unparked after each peak in memory use, when the allocator holds much free memory. A peak ends
+/// when a memory pool's use falls from over a quarter of its limit to under an eighth. Only the first call has an effect.
 pub fn unpark_after_peaks(thread: Thread) {
     AFTER_PEAK.get_or_init(|| thread);
 }
@@ -66,7 +66,8 @@ impl MemoryPool {
         MemoryPool::within(Some(self.clone()), self.claimant, limit)
     }
 
-    /// Returns the sub-pool that all accounts of `claimant` borrow from. It lends only as much as [`allowance`] permits.
+    /// Returns the sub-pool that all memory accounts of `claimant` borrow from. The sub-pool lends at most the claimant's
+    /// fair share ([`allowance`]).
     pub fn share_of(self: &Arc<Self>, claimant: Claimant) -> Arc<MemoryPool> {
         if claimant == self.claimant {
             return self.clone();
@@ -293,7 +294,8 @@ impl MemoryAccount {
         self.limit
     }
 
-    /// Bytes that could be charged now; other statements may take some of them first.
+    /// Returns the number of bytes that could be charged to the account now. Other statements may use up some of that
+    /// memory first.
     pub fn free(&self) -> usize {
         let used = self.used();
         let own = self.limit.saturating_sub(used);
@@ -306,7 +308,7 @@ impl MemoryAccount {
     }
 }
 
-/// Bytes charged to an account until this is dropped.
+/// A guard for bytes that are charged to a memory account. Dropping it releases them.
 #[derive(Debug)]
 pub struct Charge {
     account: Arc<MemoryAccount>,

@@ -48,14 +48,16 @@ impl Clock {
         }
     }
 
-    /// Sets whether the node is a follower in a cluster. The numbers that a follower's clock generates are unique on this
-    /// node, but are not commit timestamps.
+    /// Sets whether the node is a follower in a cluster. On a follower, the clock generates values that are unique on that
+    /// node but are not commit timestamps.
     pub fn set_following(&self, is_following: bool) {
         self.is_following.store(is_following, Ordering::SeqCst);
     }
 
-    /// Sets the ceiling above which the clock stops following the wall time. A leader logs its ceiling, and the next leader
-    /// starts above it. So later commits are above every timestamp that a client has seen, even if the wall clocks differ.
+    /// Sets the ceiling of the commit clock. Above the ceiling, the clock no longer follows the wall time.
+    ///
+    /// A leader logs its ceiling, and the next leader starts above that value. So new commits get higher timestamps than
+    /// any that a client has seen, even if the nodes' wall clocks differ.
     pub fn set_ceiling(&self, ceiling: CommitTs) {
         self.ceiling.store(ceiling.0, Ordering::SeqCst);
     }
@@ -121,7 +123,7 @@ impl Snapshots {
         CommitTs(held.unwrap_or(u64::MAX).min(now))
     }
 
-    /// The slot of thread `index`, to be used by that thread only.
+    /// Returns the slot in which thread `index` publishes its oldest snapshot. Only that thread may use the slot.
     pub fn slot(self: &Arc<Self>, index: usize) -> SnapshotSlot {
         assert!(index < self.slots.len());
         SnapshotSlot(Rc::new(SlotState {

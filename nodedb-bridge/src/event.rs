@@ -17,7 +17,8 @@ pub enum EventOp {
     Delete,
 }
 
-/// A change of one row. The pair (surrogate, birth) identifies the row, so subscribers do not delay the reuse of row ids.
+/// An event for a change of one row. It identifies the row by its row id (`surrogate`) together with its insert timestamp
+/// (`birth`). So row ids can be reused without waiting for subscribers.
 #[derive(Clone, PartialEq, Debug)]
 pub struct WriteEvent {
     pub collection: CollectionId,
@@ -40,8 +41,8 @@ pub struct WriteEvent {
 pub struct EventBatch {
     pub shard: ShardId,
     pub lsn: Lsn,
-    /// The batch's number among the parts of its commit, from 0. A core always sends 0. The log reader numbers the parts by
-    /// WAL frame, and the event bus by collection.
+    /// The batch's number, from 0, when a commit is split into several batches. A core always sends 0. The log reader
+    /// splits a commit by WAL frame, and the event bus splits it by collection.
     pub part: u32,
     pub commit_ts: CommitTs,
     pub events: Vec<WriteEvent>,

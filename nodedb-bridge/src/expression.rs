@@ -36,8 +36,8 @@ pub trait BatchExpression: Send + Sync + Debug {
     fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef>;
 }
 
-/// An input of an expression: a whole column, or one field of the documents in a column. In both cases it has the column's
-/// type.
+/// An input of an expression: either a whole column, or one field of a document column. A field has the same type as its
+/// column.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Input {
     /// The column's position in the collection.

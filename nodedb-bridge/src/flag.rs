@@ -7,8 +7,8 @@
 use super::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 
 /// A flag that prevents lost wake-ups between a consumer and a producer. The consumer sets the flag and checks for work
-/// once more before it waits. The producer takes the flag after it has added work. At least one of them sees the other
-/// (Dekker's algorithm).
+/// once more before it waits. The producer adds work, and then tests and clears the flag. So either the consumer sees the
+/// work or the producer sees the flag (Dekker's algorithm).
 #[derive(Debug, Default)]
 pub(crate) struct Waiting(AtomicBool);
 
@@ -30,7 +30,8 @@ impl Waiting {
         self.take_early()
     }
 
-    /// Like [`Waiting::take`], but for use before work is added. The caller must call `take` again after adding it.
+    /// Clears the flag before work is added, and returns whether the caller must wake the waiting thread. The caller must
+    /// still call [`Waiting::take`] after adding the work.
     pub(crate) fn take_early(&self) -> bool {
         // The load spares the other side's cache line while it does not wait.
         self.0.load(Ordering::Relaxed) && self.0.swap(false, Ordering::AcqRel)

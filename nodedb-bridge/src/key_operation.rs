@@ -47,7 +47,8 @@ impl From<Failure> for Stop {
 
 const NEEDS_TRANSACTION: &str = "a large row must be written in a transaction";
 
-/// Returns the retryable error for an autocommit request that writes a large row, which may not fit into one WAL frame.
+/// Returns the retryable error which says that an autocommit write needs a transaction. It is used for a large row, which
+/// may not fit into one WAL frame.
 pub fn needs_transaction() -> Failure {
     Failure::new(SqlState::SerializationFailure, NEEDS_TRANSACTION).retryable()
 }
@@ -88,7 +89,8 @@ pub trait KeyRows {
 
     /// Returns the rows whose keys have this prefix, in key order. The request fails if there are more than [`LISTED_MAX`].
     ///
-    /// Before listing, the operation must read a guard row: one that is written whenever any of the listed rows is.
+    /// The operation must first read a guard row. That is a row which is also written whenever any of the listed rows is
+    /// written.
     fn list(&mut self, table: usize, prefix: &[u8]) -> Result<Arc<[ListedRow]>, Stop>;
 
     /// Inserts, replaces or deletes the row under a key. Fails in a read-only request.

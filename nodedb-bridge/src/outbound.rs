@@ -6,8 +6,8 @@ use futures::future::LocalBoxFuture;
 use nodedb_types::{Failure, Result, SqlState};
 
 pub trait Outbound: Send + Sync {
-    /// Fails with 22023 for a malformed URL, and with 42501 if it has an address that is not allowed. A host name is
-    /// checked whenever it is resolved.
+    /// Checks the URL of an outbound request. Fails with 22023 if it is malformed, and with 42501 if its address is not
+    /// allowed. A host name is checked later, each time it is resolved.
     fn check(&self, url: &str) -> Result<()>;
 
     fn client(&self) -> Box<dyn Client>;
@@ -28,7 +28,8 @@ pub struct Request<'a> {
     pub headers: &'a [(&'a str, String)],
     /// The JSON body of a `POST` request. `None` makes it a `GET` request.
     pub body: Option<&'a str>,
-    /// If set, the body of a 2xx response is read, and the request fails if the body is longer than this many bytes.
+    /// The maximum size in bytes of the body of a 2xx response. A longer body fails the request. With `None`, the body is
+    /// discarded.
     pub answer_bytes_max: Option<usize>,
 }
 

@@ -55,10 +55,10 @@ pub struct LogQuery {
     pub since: CommitTs,
     /// The exclusive upper bound on the commit timestamps to read. All commits below it are known to be in the logs.
     pub before: CommitTs,
-    /// The timestamp of the table's next schema change, if that ends the read. The read stops before the earlier of this
-    /// and `before`.
+    /// The timestamp of the table's next schema change, if the read must stop there. The read stops at `until` or `before`,
+    /// whichever is earlier, and excludes that timestamp.
     pub until: CommitTs,
-    /// The size in bytes of the log's tail that may be read. Older log is treated as removed.
+    /// The number of bytes at the end of the log that may be read. Older records are treated as removed.
     pub retention_bytes: u64,
     /// The approximate maximum size of the rows in one page, in bytes. A page holds the rows of at least one log record.
     pub bytes_max: usize,
@@ -74,14 +74,14 @@ pub struct LogPage {
     pub oldest: CommitTs,
     /// Whether the caller must repeat the same query, because the log is still being searched and nothing was read yet.
     pub again: bool,
-    /// Bytes of log that were read for this page, for limiting the rate.
+    /// The number of log bytes that were read to produce this page. It is used to limit the read rate.
     pub bytes_read: u64,
 }
 
-/// Reads committed changes back from the logs of all cores, both former and current.
+/// Reads committed changes back from the logs of all cores, including cores that no longer exist.
 ///
-/// Calls block while they read, so they run on a dedicated thread. A page without batches is still progress if it has a
-/// next position.
+/// Calls block while they read, so they run on a dedicated thread. A page may have no batches. If it has a next position,
+/// the read has still made progress.
 pub trait EventLog {
     /// Reads the next page of changes. Fails with 55000, naming the oldest position, if `query.from` is no longer retained.
     /// Fails with XX001 or 58030 if the log cannot be read.
@@ -96,12 +96,13 @@ pub type OpenEventLog = Box<dyn Fn() -> Result<Box<dyn EventLog>> + Send>;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StreamEvent {
     pub commit_ts: CommitTs,
-    /// The event's number among the events of its table in this commit, from 1. Events that are hidden from the reader also
-    /// count, so the number does not depend on policies. It is 0 for a row of a snapshot.
+    /// The event's number among its table's events in this commit, starting at 1. Events that are hidden from the reader
+    /// are counted too, so the number does not depend on row policies. It is 0 for a row that comes from a snapshot of the
+    /// table.
     pub ordinal: u32,
     /// `insert`, `update`, `delete`, or the name of a [`TableEvent`].
     pub op: &'static str,
-    /// The key columns as a JSON object; for a row without a key, the hidden id as a number.
+    /// The row's key columns as a JSON object. For a table without a primary key, it is the hidden row id as a number.
     /// `None` for a [`TableEvent`].
     pub key: Option<String>,
     /// The whole row before the change, as canonical JSON. `None` for an insert.
@@ -127,7 +128,7 @@ pub const STREAM_COLUMNS: [(&str, DataType); 7] = [
 /// An event about the whole table. It comes before the row events of its commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TableEvent {
-    /// The table is empty.
+    /// The table was truncated, and is now empty.
     Truncate,
     /// Rows have changed without row events, so a reader must read the table again.
     Reset,
@@ -145,15 +146,16 @@ impl TableEvent {
     }
 }
 
-/// One version of a change stream's table, which lasts from one schema change to the next. It includes the columns and rows
-/// that one reader may see.
+/// One version of a change stream's table, which lasts from one schema change to the next. It also defines which columns
+/// and rows a particular reader may see.
 #[derive(Clone, Debug)]
 pub struct TableVersion {
     /// The first commit of this table version. The version ends where the next one begins.
     pub since: CommitTs,
-    /// The table event of the commit that began this version. `None` at the beginning of the stream.
+    /// The table-wide event, such as a truncation, that began this version of the table. `None` at the beginning of the
+    /// stream.
     pub event: Option<TableEvent>,
-    /// The collection that held the rows, with the columns that it had.
+    /// The definition of the collection that held the rows during this version of the table.
     pub collection: Arc<Collection>,
     /// Positions of the columns that events show.
     pub columns: Arc<[usize]>,
@@ -175,8 +177,8 @@ pub struct StreamRequest {
     pub since: Option<CommitTs>,
     /// Whether the read continues with later commits. Otherwise it ends with the last commit before the read began.
     pub follow: bool,
-    /// Evaluates the row filters of the table versions on the reader's behalf. Its memory account also determines whose
-    /// fair share the read counts against.
+    /// Runs the row filters of `versions` on behalf of the reader. The read counts against the fair share of the owner of
+    /// the delegate's memory account.
     pub delegate: Delegate,
 }
 
@@ -194,15 +196,17 @@ pub trait StreamReader: Send + Sync {
 /// A consumer's request to the event plane.
 #[derive(Clone, Debug)]
 pub enum FeedRequest {
-    /// Reads a page of a collection's events, from `from` up to but excluding `until`. `until` must be above `from`, and at
-    /// most the clock's next timestamp. Fails with 55000 if the events are no longer in the log.
+    /// Reads a page of a collection's events, from `from` up to but excluding `until`.
+    ///
+    /// `until` must be greater than `from`, and must not exceed the commit clock's next timestamp. Fails with 55000 if the
+    /// events are no longer in the log.
     Page {
         collection: CollectionId,
         from: EventPosition,
         until: CommitTs,
     },
-    /// Waits until one of the collections may have events at or after `from`. The reply is an empty page, whose `next` is
-    /// the earliest position at which such events can be.
+    /// Waits until one of the collections may have events at or after `from`. The reply is an empty page. Its `next` field
+    /// gives the earliest position that can hold such an event.
     Wait {
         collections: Vec<CollectionId>,
         from: CommitTs,
@@ -276,8 +280,8 @@ impl StreamRows {
         }
     }
 
-    /// Returns the next piece, or `None` at the end of a read that does not follow new commits. An error is always the last
-    /// item. It is 57P01 if the event plane stopped before the end.
+    /// Returns the next batch of events. Returns `None` at the end of the read, which is never reached while following new
+    /// commits. An error is always the last item. The error is 57P01 if the event plane stopped before the end.
     pub async fn next(&mut self) -> Option<Result<Vec<StreamEvent>>> {
         poll_fn(|cx| self.poll_next(cx)).await
     }
@@ -354,7 +358,8 @@ pub enum Work {
     Job(&'static str),
 }
 
-/// The outcome of submitted work. It is cancelled if the work panics or its worker ends.
+/// A receiver for the outcome of work that was submitted to the control plane. The channel is cancelled if the work panics
+/// or its worker ends.
 pub type Completion = oneshot::Receiver<Result<()>>;
 
 /// The interface through which the event plane runs work on the control plane. It is the only way for the event plane to
@@ -368,19 +373,19 @@ pub trait Submit: Send + Sync {
 
 /// Makes backups of this node. Calls block while they copy, so they run on a dedicated thread.
 pub trait Backups: Send + Sync {
-    /// Prepares a backup to a directory. The files that it needs are kept until the backup is dropped. It ends early with
-    /// 57014 once `cancelled` is set.
+    /// Prepares a backup to the directory `target`. The files that the backup needs are kept until it is dropped. The
+    /// backup ends early with 57014 once `cancelled` is set.
     ///
-    /// Fails with 22023 for a path that is relative or lies in the data directory, with 55000 for a directory that holds
-    /// anything but an earlier backup of this node, and with 55006 while another backup is running.
+    /// Fails with 22023 if the path is relative or lies in the data directory. Fails with 55000 if the directory holds
+    /// anything but an earlier backup of this node. Fails with 55006 while another backup is running.
     fn begin(&self, target: &Path, cancelled: Arc<AtomicBool>) -> Result<Box<dyn Backup>>;
 }
 
 /// A backup in progress. If it is dropped unfinished, the directory still holds the previous backup. The next backup
 /// removes the files that this one has copied.
 pub trait Backup: Send {
-    /// Whether the backup starts from checkpoints of all shards. If so, the next step is that every core writes new
-    /// checkpoints.
+    /// Whether the backup needs new checkpoints of all shards as its starting point. If so, every core must write them
+    /// before the backup continues.
     fn needs_checkpoint(&self) -> bool;
 
     /// Adds the shards' current checkpoints to the backup.

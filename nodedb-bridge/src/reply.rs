@@ -40,7 +40,7 @@ pub enum Frame {
     Batch(RecordBatch),
     /// One row of the columns asked for, encoded by `nodedb_types::row`.
     Row(Box<[u8]>),
-    /// The size of a set.
+    /// The number of rows that a counting query has matched.
     Count(u64),
     /// The number of rows that a write has changed.
     Written(u64),
@@ -48,8 +48,8 @@ pub enum Frame {
     Answers(Vec<Box<[u8]>>),
     /// The statistics that BM25 scores need, for the shards of one core.
     Statistics(TextStatistics),
-    /// A participant's final vote that it is ready to commit. `chunks` are the additional transaction ids under which it
-    /// has logged chunks of bulk loads.
+    /// A participant's final vote in two-phase commit, which says that it is ready to commit. `chunks` lists the additional
+    /// transaction ids under which the participant has logged chunks of bulk loads.
     Vote {
         prepare_ts: CommitTs,
         chunks: Box<[TxnId]>,
@@ -70,7 +70,7 @@ pub enum Frame {
     Failed(Failure),
 }
 
-/// The state of a reply stream that its two ends and the doorbell share.
+/// The shared state of a reply stream. The writer, the reader and the doorbell (the reader's notification ring) all use it.
 pub struct Header {
     cancelled: AtomicBool,
     writer_gone: AtomicBool,
@@ -93,7 +93,8 @@ impl Header {
     }
 }
 
-/// A group of reply streams that one task reads. The task needs the complete replies of all of them before it can continue.
+/// A group of reply streams that one task reads. The task can continue only when every stream in the group has delivered
+/// its complete reply.
 pub struct Gathering {
     /// Streams that have not ended.
     left: Countdown,
@@ -110,8 +111,9 @@ impl Gathering {
     }
 }
 
-/// Opens a reply stream with room for `credits` frames. `core` wakes the writing core, and `worker` is the reader's worker.
-/// All streams of a `gathering` are read by one task.
+/// Opens a reply stream with room for `credits` frames. `worker` is the control worker that runs the reader, and `core` is
+/// the wake-up handle of the writing core. `gathering` optionally puts the stream into a group of streams that one task
+/// reads.
 pub fn open(
     credits: usize,
     worker: u16,
@@ -171,18 +173,19 @@ pub enum Sent {
 }
 
 impl ReplyWriter {
-    /// Attaches a meter to a new stream. The stream and its batches then count against a role's share of memory, until both
-    /// ends are dropped.
+    /// Attaches a memory meter to a new reply stream. The stream and its batches then count against a role's share of
+    /// memory, until both ends are dropped.
     ///
-    /// The stream must not be part of a [`Gathering`], because the reader of a gathering is not woken for a single batch.
+    /// The stream must not be part of a [`Gathering`] (a group of streams that one task reads), because that task is not
+    /// woken for a single batch.
     pub fn meter(&mut self, reader: &mut ReplyReader, meter: Meter) {
         assert!(self.header.gathering.is_none(), "it could wait for ever");
         self.meter = Some(Arc::new(meter));
         reader._meter = self.meter.clone();
     }
 
-    /// Sends a frame, or returns it to the caller if there is no credit. The caller then retries after the core is woken,
-    /// which the reader does when it takes a frame.
+    /// Sends a frame, or returns it to the caller if the stream has no credit. In that case the reader wakes the core when
+    /// it takes a frame, and the caller then retries.
     // The frame is handed back, and boxing it would cost every send an allocation.
     #[allow(clippy::result_large_err)]
     pub fn try_send(&mut self, frame: Frame) -> Result<Sent, Frame> {
@@ -251,9 +254,11 @@ impl ReplyWriter {
         self.header.gathering.is_none() && self.ring.slots() < self.ring.buffer().capacity()
     }
 
-    /// Checks whether the reader is waiting for this stream. Returns true if it has waited for a frame since the last
-    /// probe, and always for a stream in a [`Gathering`]. After a true result, the caller must wake the reader through the
-    /// doorbell. The reader then waits again unless it is busy, which the next probe detects.
+    /// Checks whether the reader is waiting for this stream rather than busy. Returns true if the reader has waited for a
+    /// frame since the last probe. Always returns true for a stream in a [`Gathering`].
+    ///
+    /// After a true result, the caller must wake the reader through the doorbell. An idle reader then waits again, so the
+    /// next probe returns true too.
     pub fn probe(&self) -> bool {
         self.header.gathering.is_some() || !self.header.is_probed.swap(true, Ordering::Relaxed)
     }
@@ -263,7 +268,7 @@ impl ReplyWriter {
         self.header.cancelled.load(Ordering::Relaxed)
     }
 
-    /// The worker whose doorbell announces this stream.
+    /// The control worker that is notified when this stream has new frames.
     pub fn worker(&self) -> u16 {
         self.worker
     }
@@ -359,7 +364,8 @@ impl Doorbell {
     }
 }
 
-/// A worker's end of the doorbell rings. It wakes the readers of the worker's streams.
+/// A worker's end of the rings on which cores announce new reply frames (the doorbells). It wakes the tasks that read those
+/// reply streams.
 pub struct Pump {
     rings: Vec<rtrb::Consumer<Arc<Header>>>,
     wake: Arc<Wake>,

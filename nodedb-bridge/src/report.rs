@@ -11,11 +11,11 @@ pub struct CoreReport {
     /// Collections that the core's shards know, with their schema.
     pub collections: Vec<Arc<Collection>>,
     pub indexes: Vec<Arc<Index>>,
-    /// The change capture state of each user collection: the bytes of log retained for its streams, or `None` if it emits
-    /// no events. A collection has several entries only if the core's shards disagree.
+    /// Each user collection with the number of log bytes that are retained for its change streams. The number is `None` if
+    /// the collection emits no events. A collection has several entries only if the core's shards disagree.
     pub emitting: Vec<(CollectionId, Option<NonZeroU64>)>,
-    /// The node's tables that are set aside because a shard cannot load or replay them. The core may have only a
-    /// placeholder for their definitions.
+    /// The tables that are set aside (out of service) because a shard of the node cannot load or replay them. The core may
+    /// have only a placeholder for their definitions.
     pub set_aside: Vec<CollectionId>,
     /// Live rows of user collections.
     pub rows: u64,
@@ -29,7 +29,8 @@ pub struct CoreReport {
     /// The size of the existing WAL segments in bytes. It covers the log that a restart reads, the log that streams retain,
     /// and segments prepared in advance.
     pub wal_bytes: u64,
-    /// The number of commits, counted per shard, that found the event ring full. Streams read them from the log instead.
+    /// The number of commits whose events did not fit into the event ring. A commit counts once per shard. Change streams
+    /// read these events from the log instead.
     pub events_left_to_log: u64,
     /// The core's memory use, by purpose.
     pub memory: MemoryReport,

@@ -25,8 +25,8 @@ pub struct Statement {
     pub deadline_ns: Option<u64>,
     /// The MVCC snapshot at which the statement reads. Writes by key read the newest version instead.
     pub snapshot: CommitTs,
-    /// The collections that the statement names, each with the schema version that it was planned for. If one has changed,
-    /// a core fails with a retryable 40001, and control plans again.
+    /// The collections that the statement names, each with the schema version that the plan was made for. If a version has
+    /// changed, the core fails with a retryable 40001, and the control plane plans the statement again.
     pub schema_versions: Arc<[(CollectionId, SchemaVersion)]>,
     pub account: Arc<MemoryAccount>,
     /// The open transaction that the statement belongs to. Reads see the transaction's own writes, and new writes become
@@ -64,7 +64,7 @@ pub enum Op {
     Look(Run),
     /// Runs a set query. Replies with `Batch` frames or with `Count`.
     Query(Arc<SetQuery>),
-    /// Runs the first round of a text ranking. Replies with the `Statistics` of this core's shards.
+    /// Collects the BM25 statistics of this core's shards, as the first round of a text ranking. Replies with `Statistics`.
     RankStatistics {
         collection: CollectionId,
         index: nodedb_types::IndexId,

@@ -52,8 +52,8 @@ pub fn prompt() {
     change(|attributes| attributes.sched_runtime = PROMPT_SLICE_NS);
 }
 
-/// Gives the calling thread the scheduler time slice of a data plane core. Threads that have called [`prompt`] can preempt
-/// it. It is allowed to yield.
+/// Gives the calling thread the scheduler time slice of a data plane core. Threads that have called [`prompt`] can then
+/// preempt it. The calling thread may still yield its processor.
 pub fn steady() {
     change(|attributes| attributes.sched_runtime = STEADY_SLICE_NS);
 }
@@ -79,7 +79,7 @@ fn lower(nice: i32, slice_ns: u64) {
     });
 }
 
-/// CPU time of the calling thread, nanoseconds.
+/// Returns the CPU time that the calling thread has used, in nanoseconds.
 pub fn thread_cpu_ns() -> u64 {
     let mut time = libc::timespec {
         tv_sec: 0,

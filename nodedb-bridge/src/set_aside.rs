@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use nodedb_types::limits::SET_ASIDE_LISTED_MAX;
 use nodedb_types::{CollectionId, ShardId};
 
-/// The tables that are set aside because a shard cannot use them. The cores and the Raft thread share the list.
+/// The tables that are set aside (out of service) because a shard cannot use them. The cores and the Raft thread share this
+/// list.
 pub struct SetAsideList {
     /// A collection above 16 bits of its shard, or 0.
     slots: Box<[AtomicU64]>,
@@ -32,7 +33,7 @@ impl Default for SetAsideList {
 }
 
 impl SetAsideList {
-    /// Records that a user table is set aside in one shard. Only the core of that shard calls this.
+    /// Records that a user table is set aside (out of service) in one shard. Only the core of that shard calls this.
     pub fn add(&self, collection: CollectionId, shard: ShardId) {
         let entry = pack(collection, shard);
         let takes = |slot: &AtomicU64| slot.compare_exchange(0, entry, SeqCst, SeqCst).is_ok();
@@ -41,7 +42,8 @@ impl SetAsideList {
         }
     }
 
-    /// Forgets a table that one shard has dropped. Only the core of that shard calls it.
+    /// Removes a shard's entry from the list of set-aside tables, after the shard has dropped the table. Only the core of
+    /// that shard calls this.
     pub fn remove(&self, collection: CollectionId, shard: ShardId) {
         for slot in &self.slots[..self.used.load(SeqCst)] {
             if slot.load(SeqCst) == pack(collection, shard) {
@@ -50,7 +52,7 @@ impl SetAsideList {
         }
     }
 
-    /// Returns the tables that are set aside, once for each shard that has set them aside.
+    /// Returns the tables that are set aside (out of service). A table appears once for each shard that cannot use it.
     pub fn collections(&self) -> impl Iterator<Item = CollectionId> {
         let entries = self.slots[..self.used.load(SeqCst)].iter();
         let entries = entries

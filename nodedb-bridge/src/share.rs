@@ -20,7 +20,7 @@ use nodedb_types::RoleId;
 use nodedb_types::limits::{SHARE_OF_FREE_MAX, SUPERUSER_SHARE};
 use nodedb_types::role::{Right, Role};
 
-/// The party whose fair share of a resource is charged for its use.
+/// A party that has a fair share of the node's resources: a role, the superusers, or a client address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Claimant {
     /// All superusers, and the node's own work.
@@ -49,8 +49,8 @@ impl Claimant {
     }
 }
 
-/// Returns how much more of `capacity` the claimant may take. `own` is the amount that it holds, and `total` the amount
-/// that all claimants hold.
+/// Returns how many more units of a resource the claimant may take within its fair share. `capacity` is the size of the
+/// resource. `own` is the amount that this claimant holds, and `total` is the amount that all claimants hold.
 pub fn allowance(claimant: Claimant, capacity: usize, total: usize, own: usize) -> usize {
     if claimant == Claimant::Superuser {
         return capacity.saturating_sub(total);
@@ -98,7 +98,7 @@ impl Holdings {
     }
 }
 
-/// Counts the units of one resource. Clones share the counts.
+/// Divides one resource into fair shares, by counting the units that each claimant holds. Clones share the counts.
 #[derive(Clone, Default, Debug)]
 pub struct Shares(Arc<Mutex<Holdings>>);
 
@@ -132,7 +132,7 @@ impl Drop for Permit {
     }
 }
 
-/// Returns the error detail for exceeding a limit that is divided into fair shares.
+/// Returns the error detail for a client that has used up its fair share of a resource with this capacity.
 pub fn exceeded(capacity: usize) -> String {
     format!(
         "At most {capacity} are allowed at a time, and each role is limited to a share of them."

@@ -86,8 +86,8 @@ pub struct Place {
 pub struct Absence(Place);
 
 impl Place {
-    /// Releases the job's slot while the job waits for something that may need a slot itself. The caller must limit the
-    /// number of such jobs.
+    /// Releases the job's slot in the thread pool until the returned guard is dropped. Use it while the job waits for other
+    /// work that may also need a slot. The caller must limit the number of jobs that wait like this.
     pub fn step_aside(&self) -> Absence {
         if self.absences.fetch_add(1, Ordering::Relaxed) == 0 {
             self.pool.vacate(self.claimant);

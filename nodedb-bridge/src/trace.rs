@@ -85,7 +85,7 @@ pub enum Attribute {
 pub struct SpanData {
     pub context: SpanContext,
     pub parent_id: Option<u64>,
-    /// A link to a span of another trace. The work that this span stands for is recorded under the linked span.
+    /// A link to a span in another trace. The details of this span's work are recorded under that linked span.
     pub link: Option<SpanContext>,
     pub name: String,
     pub kind: SpanKind,
@@ -151,8 +151,8 @@ impl Tracer {
         mix(mix(counter.fetch_add(1, Ordering::Relaxed)) ^ key).max(1)
     }
 
-    /// Creates the context of a new span under `parent`, which also decides whether the span is sampled. Without a parent
-    /// it begins a new trace.
+    /// Creates the context of a new span under `parent`. The span is sampled if its parent is. Without a parent, the span
+    /// begins a new trace.
     pub fn context(&self, parent: Option<SpanContext>) -> SpanContext {
         let span_id = self.id();
         let Some(parent) = parent else {
@@ -200,7 +200,7 @@ impl Tracer {
         guard
     }
 
-    /// Moves the recently traced commits from their queue into the lookup table, so that the queue has room again. Takes a
+    /// Moves recently traced commits from their queue into the tracer's lookup table, to make room in the queue. Takes a
     /// lock.
     pub fn sort_commits(&self) {
         drop(self.commits());

@@ -20,7 +20,8 @@ pub enum Upcall {
         name: RelationName,
         why: Failure,
     },
-    /// A shard cannot load a table or apply a record to it (N1). Sent again at each start.
+    /// A table is set aside (out of service), because a shard cannot load it or apply a log record to it (N1). Sent again
+    /// at each start.
     SetAside {
         shard: ShardId,
         table: String,

@@ -53,8 +53,8 @@ impl Wake {
         }
     }
 
-    /// Like [`Wake::notify`], but also pins a sleeping owner to `processor`, if the owner allows being moved. With `None`,
-    /// the owner may run on any processor in `all`. Changing the affinity costs a system call.
+    /// Wakes the owning thread like [`Wake::notify`]. If the thread was asleep and allows being moved, it is also pinned to
+    /// `processor`. With `None`, it may run on any processor in `all`. Changing the affinity costs a system call.
     pub fn notify_on(&self, processor: Option<usize>, all: &[usize]) {
         if self.sleeping.take() {
             self.place(processor, all);

@@ -33,12 +33,12 @@ pub struct CoreEnds {
     pub events: rtrb::Producer<Emitted>,
     pub event_wake: Arc<Wake>,
     pub low: Arc<LowMark>,
-    /// The position of the durable end of the core's WAL. The core updates it before it raises the low-water mark `low`. So
-    /// all commits below an observed `low` are in the log up to this position.
+    /// The position up to which the core's WAL is durable. The core updates it before it raises its low-water mark `low`.
+    /// So after reading `low`, a thread finds all commits below that mark in the log up to this position.
     pub log_end: Arc<AtomicU64>,
     /// Bytes that all cores together have logged since the start.
     pub logged: Arc<AtomicU64>,
-    /// The tables that are set aside because a shard cannot use them. All cores share this list.
+    /// The tables that are set aside (out of service) because a shard cannot use them. All cores share this list.
     pub set_aside: Arc<SetAsideList>,
     pub wake: Arc<Wake>,
     /// The core's rings to and from the Raft thread. Only a cluster node has them; see [`crate::replica::wire`].
@@ -55,7 +55,7 @@ pub struct WorkerEnds {
     /// The reply memory of each core. All workers share it.
     pub reply_memory: Vec<ReplyMemory>,
     pub pump: Pump,
-    /// The upcall rings, one per core. Only worker 0 has them.
+    /// The rings on which cores send notifications without a request (upcalls), one ring per core. Only worker 0 has them.
     pub upcalls: Vec<rtrb::Consumer<Upcall>>,
 }
 
@@ -67,7 +67,8 @@ pub struct EventEnds {
     pub low: Vec<Arc<LowMark>>,
     /// The durable end of each core's log, for the implementation of `port::EventLog`.
     pub log_ends: Vec<Arc<AtomicU64>>,
-    /// The wake-up handle of each core. A core may be waiting for room in its ring to report an overflow.
+    /// The wake-up handle of each core. A core may need waking because it waits for room in its event ring, in order to
+    /// report that the ring has overflowed.
     pub core_wakes: Vec<Arc<Wake>>,
     pub wake: Arc<Wake>,
 }

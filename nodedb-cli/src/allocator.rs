@@ -72,8 +72,9 @@ fn note_size(bytes: usize) {
     }
 }
 
-/// Limits the free memory that glibc keeps, by fixing its trim and mmap thresholds. By default glibc raises them after
-/// large blocks are freed, until each thread keeps up to 64 MiB that no account is charged with.
+/// Limits the free memory that glibc keeps, by setting its trim and mmap thresholds to fixed values. By default, glibc
+/// raises these thresholds after large blocks are freed. Each thread can then keep up to 64 MiB that is not charged to any
+/// account.
 pub fn limit_free_memory() {
     #[cfg(all(target_env = "gnu", not(feature = "jemalloc")))]
     {
@@ -90,11 +91,11 @@ pub fn limit_free_memory() {
     }
 }
 
-/// Starts a thread that returns glibc's free memory to the system. Otherwise small free blocks stay in one thread's arena,
-/// while the next large statement grows another arena.
+/// Starts a thread that returns glibc's free memory to the system. Without it, small free blocks would stay in one thread's
+/// arena while the next large statement grows another arena.
 ///
-/// The thread wakes when a large block is allocated, and after a peak in the memory use of statements. It acts only if the
-/// process holds more than half of `limit` bytes.
+/// The trimming thread wakes when a large block is allocated, and after a peak in the memory use of statements. It acts
+/// only if the process holds more than `limit / 2` bytes.
 pub fn start_trimmer(limit: u64) {
     #[cfg(all(target_env = "gnu", not(feature = "jemalloc")))]
     {

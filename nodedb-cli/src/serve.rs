@@ -20,7 +20,7 @@ fn flag(name: &str) -> String {
     name.replace('_', "-")
 }
 
-/// The options that give the server's settings: a file, and a flag for each row of [`SETTINGS`].
+/// The command-line options that configure the server: a configuration file, and one flag for each entry of [`SETTINGS`].
 pub struct Settings {
     file: Option<PathBuf>,
     flags: Vec<(String, String)>,

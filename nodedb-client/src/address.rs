@@ -17,8 +17,8 @@ const DEFAULT_PORT: u16 = 6433;
 pub(crate) struct Address {
     pub(crate) user: String,
     pub(crate) password: String,
-    /// The token that authenticates the connection, or an empty string. It is either an access token, or the token of a
-    /// node that runs in this process.
+    /// The token that authenticates the connection, or an empty string. It is either an access token, or the token for
+    /// connecting to a node that runs in this process.
     pub(crate) pass: String,
     pub(crate) host: String,
     pub(crate) port: u16,
@@ -51,12 +51,12 @@ impl fmt::Display for Address {
 }
 
 impl Address {
-    /// Whether a token is sent. An eavesdropper could reuse it.
+    /// Whether the connection authenticates with an access token, which an eavesdropper could reuse.
     pub(crate) fn has_token(&self) -> bool {
         self.pass.starts_with(access_token::PREFIX)
     }
 
-    /// One address for each host of a URL that has several, separated by commas.
+    /// Parses a URL that may list several hosts, separated by commas. Returns one address for each host.
     pub(crate) fn parse_all(url: &str) -> Result<Vec<Address>> {
         let end = url.find('?').unwrap_or(url.len());
         let after_user = url[..end].rfind('@').map(|at| at + 1);

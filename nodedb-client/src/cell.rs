@@ -19,7 +19,8 @@ pub struct Cell<'a> {
 }
 
 impl Channel {
-    /// Returns a handle to `column` in one row. `key` is the name of the primary key column and the row's value in it.
+    /// Returns a handle to `column` in one row. `key` selects the row: it is the name of the primary key column and the
+    /// key's value.
     pub fn cell(&self, collection: &str, key: (&str, impl IntoValue), column: &str) -> Cell<'_> {
         let parts = collection.split('.').map(quoted);
         Cell {
@@ -92,10 +93,10 @@ impl Cell<'_> {
         }
     }
 
-    /// Applies a rate limit. Counts one use, and returns whether there were at most `most` uses in the current window. The
-    /// window begins with the first use and lasts for `within`.
+    /// Applies a rate limit, using this cell as the counter. Counts one use, and returns whether the current window has had
+    /// at most `most` uses. A window begins with the first use and lasts for `within`.
     ///
-    /// The collection must have a column `expires_at`, by which the row expires at the end of the window.
+    /// The collection must have a column `expires_at`, which makes the row expire when the window ends.
     pub async fn admit(&self, most: i64, within: Duration) -> Result<bool> {
         let (column, collection, key) = (&self.column, &self.collection, &self.key_column);
         let text = format!(

@@ -30,8 +30,8 @@ impl Channel {
         }
     }
 
-    /// Returns the connection for the next request, and reconnects if needed. It reconnects only after a request has
-    /// reported the lost connection, because a new connection is a new session.
+    /// Returns the connection for the next request, and reconnects if needed. It does not reconnect until a request has
+    /// reported the lost connection, because a new connection starts a new session.
     pub(crate) async fn current(&self) -> Result<Cow<'_, Connection>> {
         let cluster = self
             .cluster

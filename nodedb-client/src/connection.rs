@@ -273,7 +273,7 @@ pub struct Canceller {
 }
 
 impl Canceller {
-    /// Asks the server to stop. The answer then fails with 57014, unless the request has ended before.
+    /// Asks the server to cancel the request. The response then fails with 57014, unless the request has already ended.
     pub fn cancel(&self) {
         if let Ok(frame) = wire::frame(self.number, Kind::Cancel, &[])
             && let Err(TrySendError::Full(frame)) = self.outbox.try_send(frame)

@@ -11,7 +11,7 @@ const BUDGET: Budget = Budget {
     rows: 10_000,
 };
 
-/// A request for the rows of a query, together with the rows that foreign keys relate to each of them.
+/// A request that fetches the rows of a query, and with each row the rows that are related to it by foreign keys.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fetch {
     level: Level,
@@ -33,8 +33,8 @@ impl From<Query> for Fetch {
 }
 
 impl Fetch {
-    /// Also fetches, for each row, the child rows that refer to it by a foreign key. Their filter, order and limit apply to
-    /// each parent row separately.
+    /// Also fetches each row's child rows, which refer to it by a foreign key. The filter, order and limit of `rows` apply
+    /// separately to the children of each parent.
     pub fn many(self, name: &str, rows: impl Into<Fetch>) -> Fetch {
         self.with(name, true, rows.into())
     }
@@ -52,9 +52,10 @@ impl Fetch {
         self
     }
 
-    /// Limits the size of the fetch. `depth` is the maximum number of levels below the root, and `rows` is the maximum
-    /// total of rows that the levels' limits may allow. The default is 4 levels and 10,000 rows. Only the root's budget is
-    /// used.
+    /// Limits the size of the fetch. `depth` is the maximum number of levels below the root. `rows` is the maximum total
+    /// number of rows, as calculated from the limits of all levels.
+    ///
+    /// The default is 4 levels and 10,000 rows. A budget has an effect only on the root of a fetch.
     pub fn budget(mut self, depth: u32, rows: u64) -> Fetch {
         self.budget = Budget { depth, rows };
         self

@@ -145,8 +145,10 @@ impl Client {
         Client::open(Arc::new(Servers::new(url)?.exclusive().through(dialer))).await
     }
 
-    /// Checks the database against the schema that `ndb generate` has written. Fails with 55N02, naming the column, if they
-    /// no longer match. Later requests fail in the same way whenever the schema does not match, including those of
+    /// Checks that the database matches the schema that `ndb generate` has written. Fails with 55N02 and names the column
+    /// if it does not.
+    ///
+    /// The check stays in force: later requests fail in the same way whenever the schema does not match. This includes
     /// transactions and live queries that begin later.
     pub async fn expect_schema(&self, schema: &str) -> Result<()> {
         let request = Request::ExpectSchema {
@@ -184,15 +186,16 @@ impl Client {
         Transaction::begin(&self.spares).await
     }
 
-    /// Starts a `LIVE SELECT`: the rows of a query, and then their changes. It has a connection of its own, so settings
-    /// of this client's session do not apply to it.
+    /// Starts a `LIVE SELECT`, which returns the rows of a query and then their changes. The live query has its own
+    /// connection, so this client's session settings do not apply to it.
     pub async fn live(&self, text: &str, params: &[Value]) -> Result<Live> {
         let connection = self.spares.servers.open().await?;
         Live::start(connection, text, params).await
     }
 
-    /// Opens another session as the same user, in `database` or else in the database of this client's URL. It also works
-    /// after this connection has ended. Fails as [`Client::connect`] does, and with 3D000 for an unknown database.
+    /// Opens another session as the same user. It uses `database`, or the database of this client's URL if that is `None`.
+    /// This works even after this client's connection has ended. Fails as [`Client::connect`] does, and with 3D000 for an
+    /// unknown database.
     pub async fn connect_again(&self, database: Option<&str>) -> Result<Client> {
         Client::open(Arc::new(self.spares.servers.in_database(database))).await
     }

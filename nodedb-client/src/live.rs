@@ -11,9 +11,10 @@ use crate::{Row, Rows};
 /// whether more events of the same update follow.
 const LEADING: usize = 4;
 
-/// A change in a live query's result. An `id` identifies a row for as long as it is in the result.
+/// A change in a live query's result. An `id` identifies a row for as long as the row is in the result.
 ///
-/// `after` is set for a query with `ORDER BY`. The row now follows the row with that id, or comes first if `after` is 0.
+/// For a query with `ORDER BY`, `after` gives the row's new position: it is the id of the preceding row, or 0 if the row
+/// comes first.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     Enter {
@@ -69,10 +70,11 @@ impl Live {
         &self.columns
     }
 
-    /// The next update. The first one has a [`Change::Enter`] for each row of the query, and may be empty. After each
-    /// update the rows are the query's result at one moment. A failure ends the query.
+    /// Waits for the next update of the live query, and returns its changes. The first update has a [`Change::Enter`] for
+    /// each row of the result, and may be empty. Applying each update yields the query's result as of one moment. A failure
+    /// ends the query.
     ///
-    /// Dropping the future loses nothing, so it can be used with a timeout.
+    /// Dropping the future loses no update, so it can be used with a timeout.
     pub async fn next(&mut self) -> Result<Vec<Change>> {
         loop {
             let row = self.rows.next().await?.ok_or_else(malformed)?;

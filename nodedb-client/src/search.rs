@@ -35,7 +35,7 @@ impl Ranking {
         Ranking::new("text_search_score", Argument::Collection, query.into())
     }
 
-    /// Ranks by this column. A text ranking then uses the column's own index.
+    /// Sets the column to rank by. A full-text ranking then uses that column's own index.
     pub fn in_column(mut self, column: &str) -> Ranking {
         self.0.arguments[0] = Argument::Column(column.to_owned());
         self
@@ -80,8 +80,9 @@ impl Query {
         self
     }
 
-    /// Adds a column `name` with the exact count of each value of `column`, over all rows that match the filter. `limit`
-    /// keeps only the most frequent values. Read the counts from any row with [`Row::facet`].
+    /// Adds a facet as a result column called `name`. The facet holds the exact count of each value of `column`, over all
+    /// rows that match the filter. `limit` keeps only the most frequent values. Read the counts from any row with
+    /// [`Row::facet`].
     pub fn facet(self, column: &str, limit: Option<u64>, name: &str) -> Query {
         let column = column.to_owned();
         self.with_column(name, Computed::Facet { column, limit })
@@ -167,8 +168,8 @@ pub struct Step {
     pub step: String,
     /// The step's expression as SQL, with the query's values as parameters.
     pub expression: Option<String>,
-    /// The values that decided this step's outcome. For the final `result` step, the reason why the row is or is not
-    /// returned.
+    /// The values that decided the outcome of this `EXPLAIN WHY` step. In the final `result` step, it is the reason why the
+    /// query does or does not return the row.
     pub value: Option<String>,
     /// Whether the row passed this step. `None` if a condition is unknown.
     pub passed: Option<bool>,

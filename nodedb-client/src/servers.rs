@@ -51,8 +51,8 @@ impl Servers {
         self.schema.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns a copy with the same servers and user that connects to the database `name`. If `name` is `None`, the copy
-    /// keeps the current database and its expected schema.
+    /// Returns a copy of this server list, with the same user, that connects to the database `name`. If `name` is `None`,
+    /// the copy keeps the current database and the schema that the client expects there.
     pub(crate) fn in_database(&self, name: Option<&str>) -> Servers {
         let mut targets = self.targets.clone();
         for target in targets.iter_mut().filter(|_| name.is_some()) {

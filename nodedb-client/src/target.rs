@@ -25,7 +25,7 @@ pub(crate) type Input = Box<dyn AsyncRead + Send + Unpin>;
 /// The writing half of a connection to the server. TLS may buffer data until it is flushed.
 pub(crate) type Output = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// Opens a connection to a node of this process.
+/// A function that opens a connection to a node that runs in this process.
 pub type Dialer = Arc<dyn Fn() -> Result<DuplexStream> + Send + Sync>;
 
 /// A server's address, with the settings needed to connect to it.
@@ -111,8 +111,8 @@ impl Target {
         self.unreachable(error).with_hint(hint)
     }
 
-    /// Returns the error for a connection that ended without a greeting. With TLS 1.3, that is how a client learns that its
-    /// certificate was refused.
+    /// Returns the error for a connection that ended before the server's greeting arrived. With TLS 1.3, this is how a
+    /// client learns that its certificate was refused.
     pub(crate) fn not_greeted(&self, why: Failure) -> Failure {
         match &self.address.identity {
             Some(identity) => why.with_hint(format!(

@@ -51,8 +51,9 @@ impl Message {
 }
 
 impl Channel {
-    /// Publishes messages, all or none. Each is an optional key and a value as JSON text. In a transaction they appear
-    /// with its commit. `topic` is written as in SQL, so it can have a schema and quotes.
+    /// Publishes messages to a topic, either all of them or none. Each message is an optional key and a value as JSON text.
+    /// In a transaction, the messages become visible at the commit. `topic` is written as in SQL, so it can have a schema
+    /// and quotes.
     pub async fn publish(&self, topic: &str, messages: &[(Option<&str>, &str)]) -> Result<()> {
         let texts = |all: Vec<Value>| {
             nodedb_types::value::Array::new(nodedb_types::value::Element::Text(None), &all)

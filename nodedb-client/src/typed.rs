@@ -119,7 +119,7 @@ pub trait Keyed: Relation {
 pub trait Writable: Relation {
     type Insert;
 
-    /// Converts a row to insert into one assignment per column. `None` means that the column gets its default.
+    /// Converts a new row to one assignment per column, for an `INSERT`. `None` means that the column gets its default.
     fn assignments(row: Self::Insert) -> Vec<Option<Assignment<Self>>>;
 }
 

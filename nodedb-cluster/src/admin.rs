@@ -133,7 +133,9 @@ pub fn init(data_dir: &Path) -> Result<String> {
 }
 
 /// Recovers from the loss of a majority by making this node the only member of a new cluster. Returns the new join token.
-/// All entries of the node's log count as committed. The old nodes can no longer reach it.
+///
+/// All entries in this node's Raft log count as committed. The other nodes of the old cluster can no longer reach this
+/// node.
 pub fn recover(data_dir: &Path) -> Result<String> {
     let node = identity(data_dir)?.node;
     let log = open_log(data_dir).map_err(|error| failure(&error))?;

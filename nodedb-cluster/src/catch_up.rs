@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use crate::types::{NodeId, lock};
 
-/// How long the log and the files of a snapshot are kept for a node that makes no progress.
+/// How long the leader keeps Raft log entries and snapshot files for a node that makes no progress in catching up.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Hold {
@@ -36,7 +36,8 @@ pub struct Holds(Mutex<BTreeMap<NodeId, Hold>>);
 pub struct Sending<'a> {
     holds: &'a Holds,
     node: NodeId,
-    /// Set this to true once the node has received the snapshot. The hold on the log then outlives this guard.
+    /// Set this to true once the node has received the snapshot. The Raft log entries are then retained even after this
+    /// guard is dropped.
     pub has_arrived: bool,
 }
 
@@ -58,7 +59,8 @@ impl Drop for Sending<'_> {
 
 impl Holds {
     /// Starts to retain the Raft log entries after index `after`, while a snapshot is sent to `node`. If the leader has
-    /// given up on the node for lack of disk space, that stays in force until the returned guard is dropped.
+    /// already stopped retaining entries for this node for lack of disk space, it does not resume before the returned guard
+    /// is dropped.
     pub fn begin(&self, node: NodeId, after: u64) -> Sending<'_> {
         let mut all = lock(&self.0);
         let earlier = all.remove(&node);
@@ -84,8 +86,8 @@ impl Holds {
         all.get(&node).is_some_and(|hold| hold.is_abandoned)
     }
 
-    /// Releases the retained log entries that nodes have received since their snapshots. `matched` returns the last entry
-    /// that a node has, or `None` if nothing needs to be retained for it any more.
+    /// Stops retaining the Raft log entries that nodes have received since their snapshots. `matched` returns the index of
+    /// the last entry that a node has, or `None` if that node needs no retained entries any more.
     pub fn advance(&self, matched: impl Fn(NodeId) -> Option<u64>) {
         lock(&self.0).retain(|node, hold| {
             if hold.senders > 0 {
@@ -101,11 +103,11 @@ impl Holds {
         });
     }
 
-    /// Returns the index up to which the Raft log may be purged: `unneeded`, or less if a node that is catching up still
-    /// needs those entries.
+    /// Returns the index up to which the Raft log may be purged. This is `unneeded`, or a lower index if a node that is
+    /// catching up still needs those entries.
     ///
-    /// `forced` returns the last entry that must be removed for lack of disk space. The leader gives up on a node that
-    /// needs that entry.
+    /// `forced` returns the last entry that must be removed for lack of disk space. If a node needs that entry, the leader
+    /// stops retaining entries for the node.
     pub fn limit(&self, unneeded: u64, forced: impl Fn() -> u64) -> u64 {
         let mut limit = unneeded;
         for (node, hold) in lock(&self.0).iter_mut() {

@@ -35,8 +35,8 @@ const HANDOVER_PAUSE: Duration = Duration::from_secs(3);
 /// A command from the server to the Raft driver.
 pub enum Order {
     BeginTenure,
-    /// Ends this node's tenure as leader, and then signals the sender. The given node is asked to take over, or the most
-    /// suitable one if none is given.
+    /// Ends this node's tenure as leader, and asks another node to take over: the given node, or else the most suitable
+    /// one. The oneshot channel is signalled afterwards.
     HandOver(Option<NodeId>, oneshot::Sender<()>),
     Check,
 }
@@ -332,7 +332,8 @@ impl Driver {
 }
 
 impl Shared {
-    /// Transfers the leadership if this node was elected while it is still loading, and so has no cores and no driver.
+    /// Hands the leadership to another node if this node was elected while still loading its data. Such a node has no cores
+    /// and no Raft driver yet.
     pub async fn hand_over_if_loading(&self) {
         let is_loading = self.is_elected() && self.cores().is_none() && !self.is_handing_over();
         if is_loading && let Some(successor) = self.successor() {

@@ -61,8 +61,8 @@ fn hash(bytes: &[u8]) -> [u8; 20] {
     hash.as_ref()[..20].try_into().expect("it has 32 bytes")
 }
 
-/// Returns the TLS server name in a node's certificate. Every certificate also carries the name for node 0, which therefore
-/// matches any member.
+/// Returns the TLS server name in a node's certificate. With `node` 0, the name matches any member of the cluster, because
+/// every certificate also carries that name.
 pub fn server_name(cluster: u64, node: NodeId) -> ServerName<'static> {
     let name = format!("node-{node}.cluster-{cluster:016x}.invalid");
     ServerName::try_from(name).expect("it is a host name")
@@ -177,8 +177,8 @@ impl Token {
         decode(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()
     }
 
-    /// Creates a TLS connector without a client certificate, which trusts the nodes signed by `authority`. Returns `None`
-    /// if that authority does not match the token.
+    /// Creates the TLS connector for a joining node. It has no client certificate, and trusts the nodes whose certificates
+    /// `authority` has signed. Returns `None` if that authority does not match the join token.
     pub fn connector(&self, authority: &[u8]) -> Option<TlsConnector> {
         let is_own = hash(authority) == self.authority_hash;
         is_own.then(|| connector(authority, None).ok())?
@@ -232,5 +232,5 @@ pub fn read_file<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
     }
 }
 
-/// The name of the file with the address at which the running node listens for other nodes.
+/// The name of the file that stores the running node's listening address for other nodes.
 pub(crate) const ADDRESS_FILE: &str = "address";

@@ -38,9 +38,10 @@ pub enum Command {
         tenure: u64,
         /// The entry's sequence number within the leader's tenure, from 1.
         number: u64,
-        /// The ceiling of the leader's commit clock. See [`Clock::set_ceiling`].
+        /// The ceiling of the leader's commit clock. The next leader's timestamps start above it. See
+        /// [`Clock::set_ceiling`].
         ceiling: u64,
-        /// The closed timestamp. All commits up to this timestamp, and their outcomes, are in earlier Raft entries.
+        /// The closed timestamp: earlier Raft entries contain all commits up to this timestamp, including their outcomes.
         closed: u64,
         body: Body,
     },
@@ -50,7 +51,7 @@ pub enum Command {
 pub enum Body {
     /// WAL records, one after the other. There may be none.
     Records(Blob),
-    /// Every node computes the digests of its rows.
+    /// A `CHECK CLUSTER` entry, which makes every node compute the digests of its rows.
     Check,
 }
 
@@ -60,8 +61,8 @@ impl fmt::Display for Command {
     }
 }
 
-/// The id of the current leader's tenure and the sequence number of its last accepted entry. They determine which Raft
-/// entry is expected next.
+/// Tracks which Raft entry is expected next. It holds the id of the current leader's tenure, and the sequence number of the
+/// last entry accepted from that leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sequence {
     tenure: u64,
@@ -70,14 +71,15 @@ pub struct Sequence {
     ceiling: u64,
 }
 
-/// Faults to inject into a node, so that the tests can prove that they detect them.
+/// Faults to inject into a cluster node, to prove that the tests detect such bugs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
     /// Tells the cores that an entry is committed as soon as it is proposed, before a quorum has it.
     pub answer_before_quorum: bool,
-    /// Applies entries regardless of their tenure and step number. Only a new Raft term ends a tenure.
+    /// Applies Raft entries without checking their leader tenure and sequence number. Only a new Raft term then ends a
+    /// tenure.
     pub ignore_numbers: bool,
-    /// A leader answers without knowing that a majority follows it.
+    /// Makes a leader answer requests without checking its lease, so it does not know whether a majority still follows it.
     pub no_lease_check: bool,
     /// Delivers no entries to the cores, so that they lag.
     pub feed_nothing: bool,
@@ -104,7 +106,7 @@ struct Unapplied {
     closed: CommitTs,
 }
 
-/// The digests of one `CHECK CLUSTER` entry that the cores have sent so far.
+/// The table digests that the cores have sent so far for one `CHECK CLUSTER` entry.
 #[derive(Clone, Debug, Default)]
 pub struct Checked {
     pub index: u64,
@@ -112,13 +114,14 @@ pub struct Checked {
     cores: usize,
 }
 
-/// Connects one set of cores to the replicated log. It turns their WAL records into entries, and delivers committed entries
-/// to them.
+/// Connects one set of cores to the Raft log. It turns the cores' WAL records into Raft entries, and delivers committed
+/// entries to the cores.
 pub struct Link {
     ends: RaftEnds,
     clock: Arc<Clock>,
     pub faults: Faults,
-    /// The threshold [`EAGER_BYTES`]. A test can change it to get more entries in flight.
+    /// The size in bytes at which a Raft entry is proposed even though an earlier one is still in flight. The default is
+    /// [`EAGER_BYTES`]. A test can change it to get more entries in flight.
     pub eager_bytes: usize,
     sequence: Sequence,
     tenure: Option<Tenure>,
@@ -143,8 +146,8 @@ pub fn closed_timestamp(clock: &Clock, low: &[Arc<LowMark>]) -> CommitTs {
 }
 
 impl Link {
-    /// Creates a link between the Raft log and cores whose WALs hold all entries up to `index`. `sequence` is the leader's
-    /// tenure and sequence number as of that entry.
+    /// Creates a link between the Raft log and a set of cores. The cores' WALs must hold all entries up to `index`.
+    /// `sequence` is the leader's tenure and sequence number as of that entry.
     pub fn new(ends: RaftEnds, clock: Arc<Clock>, index: u64, sequence: Sequence) -> Link {
         assert_eq!(
             ends.deliveries.len(),
@@ -177,18 +180,18 @@ impl Link {
         self.sequence
     }
 
-    /// The index of the last entry that was fed to the cores.
+    /// The index of the last Raft entry that was delivered to the cores.
     pub fn fed(&self) -> u64 {
         self.fed
     }
 
-    /// The last entry that all cores have logged and applied, as of [`Link::advance`].
+    /// The index of the last Raft entry that all cores have logged and applied. [`Link::advance`] updates it.
     pub fn applied(&self) -> u64 {
         self.applied
     }
 
-    /// Returns the index of the last Raft entry that the cores would not need again after a restart. Delivery resumes after
-    /// it.
+    /// Returns the Raft index after which delivery to the cores would resume following a restart. The cores would not need
+    /// the entries up to this index again.
     pub fn resumable(&self) -> u64 {
         self.resumable
     }
@@ -203,7 +206,8 @@ impl Link {
         self.tenure.is_some()
     }
 
-    /// Whether the first entry of this link's tenure is committed and was fed to the cores.
+    /// Whether this node's tenure as leader has begun: the tenure's first Raft entry is committed and was delivered to the
+    /// cores.
     pub fn is_leading(&self) -> bool {
         self.tenure.as_ref().is_some_and(|tenure| tenure.has_begun)
     }
@@ -213,7 +217,7 @@ impl Link {
         self.is_leading() && self.tenure.iter().all(|t| t.in_flight.is_empty())
     }
 
-    /// Whether a core has sent something.
+    /// Whether a core has sent a message to the Raft thread that has not been collected yet.
     pub fn has_news(&self) -> bool {
         self.ends.proposals.iter().any(|ring| !ring.is_empty())
     }
@@ -330,7 +334,7 @@ impl Link {
         self.delivered[core] = index.unwrap_or(self.delivered[core]);
     }
 
-    /// Wakes the cores that have deliveries.
+    /// Wakes the cores to which Raft entries have been delivered.
     pub fn ring(&self) {
         for (ring, wake) in self.ends.deliveries.iter().zip(&self.ends.core_wakes) {
             if ring.slots() < ring.buffer().capacity() {
@@ -371,8 +375,8 @@ impl Link {
         );
     }
 
-    /// Starts a tenure as leader, and returns its first Raft entry. A link has only one tenure. `id` is random, and
-    /// `wall_ms` is the time in milliseconds since 1970.
+    /// Starts this node's tenure as leader, and returns the first Raft entry to propose. It may be called only once per
+    /// link. `id` is the tenure's random id, and `wall_ms` is the time in milliseconds since 1970.
     pub fn begin(&mut self, id: u64, wall_ms: u64) -> Command {
         assert!(self.tenure.is_none(), "cores lead once");
         self.tenure = Some(Tenure {
@@ -396,7 +400,8 @@ impl Link {
         ((wall_ms + CEILING_LEAD_MS) << 16).max(self.clock.now().0 + CEILING_MARGIN)
     }
 
-    /// Requests that the next entry be a `CHECK CLUSTER` entry. Does nothing without a tenure.
+    /// Requests that the next Raft entry be a `CHECK CLUSTER` entry. Does nothing if this node has not started a tenure as
+    /// leader.
     pub fn want_check(&mut self) {
         self.tenure.iter_mut().for_each(|t| t.wants_check = true);
     }
@@ -438,7 +443,8 @@ impl Link {
         complete
     }
 
-    /// The next entry to propose, if one is due. The tenure must end if Raft refuses it.
+    /// Returns the next Raft entry to propose, if one is due. If Raft refuses the entry, the caller must end this node's
+    /// tenure as leader.
     pub fn next_step(&mut self, wall_ms: u64) -> Option<Command> {
         let ceiling = self.ceiling(wall_ms);
         let tenure = self.tenure.as_mut().filter(|own| own.has_begun)?;

@@ -45,7 +45,7 @@ pub struct ClusterConfig {
     pub faults: Faults,
 }
 
-/// The running Raft thread. Its methods block, and are called by the thread that opens and closes the cores.
+/// The running Raft thread. Its methods block. The server calls them from the thread that opens and closes the cores.
 pub struct Cluster {
     handle: Handle,
     driver: Option<tokio::task::JoinHandle<()>>,
@@ -69,7 +69,7 @@ struct Reads {
     last: Option<(Instant, CommitTs, u64)>,
 }
 
-/// Converts an I/O error of the files in [`crate::FOLDER`] to a failure.
+/// Converts an I/O error on a file in the Raft folder ([`crate::FOLDER`]) to a failure.
 pub fn failure(error: &io::Error) -> Failure {
     let code = match error.kind() {
         io::ErrorKind::InvalidData => SqlState::DataCorrupted,
@@ -238,13 +238,14 @@ impl Cluster {
         let _ = orders.map(|orders| orders.blocking_send(order));
     }
 
-    /// Proposes the Raft entry that begins this node's tenure as leader. As a result, either all cores start to accept
-    /// writes, or the tenure ends.
+    /// Proposes the Raft entry that begins this node's tenure as leader. Afterwards, either all cores start to accept
+    /// writes, or this node stops leading.
     pub fn begin_tenure(&self) {
         self.order(Order::BeginTenure);
     }
 
-    /// Ends the tenure, and asks the node `to`, or else the most suitable node, to lead.
+    /// Ends this node's tenure as leader, and asks the node `to` to take over. With `None`, the most suitable node is
+    /// asked.
     pub fn hand_over(&self, to: Option<NodeId>) {
         let (done, over) = oneshot::channel();
         self.order(Order::HandOver(to, done));
@@ -252,7 +253,7 @@ impl Cluster {
         let _ = over.blocking_recv();
     }
 
-    /// Disconnects the cores, and ends their tenure if they have one.
+    /// Disconnects the cores from Raft. If this node leads, its tenure as leader ends.
     pub fn detach(&mut self) {
         *lock(&self.handle.shared.cores) = None;
         *lock(&self.handle.orders) = None;
@@ -306,7 +307,7 @@ impl Handle {
         describe(self.shared.members())
     }
 
-    /// The leader, if it is another node and answers.
+    /// Returns the leader's id, or `None` unless the leader is another node that is reachable.
     pub fn leader(&self) -> Option<NodeId> {
         self.shared.view.borrow().leader
     }
@@ -335,7 +336,7 @@ impl Handle {
         CommitTs(self.shared.progress.closed.load(Ordering::SeqCst))
     }
 
-    /// An upper bound for the timestamps of all entries that were committed since this node started.
+    /// Returns an upper bound on the commit timestamps in all Raft entries that were committed since this node started.
     pub fn ceiling(&self) -> CommitTs {
         CommitTs(self.shared.progress.ceiling.load(Ordering::SeqCst))
     }
@@ -358,8 +359,8 @@ impl Handle {
         }
     }
 
-    /// Waits until this follower has applied every commit that was acknowledged before the call, and gives a timestamp
-    /// that covers them. Fails with 57P03 if that takes 5 s.
+    /// Waits until this follower has applied every commit that was acknowledged before the call. Returns a timestamp at
+    /// which all these commits are visible. Fails with 57P03 after 5 seconds.
     pub async fn read_point(&self) -> Result<CommitTs> {
         let (own, asked) = (self.clone(), Instant::now());
         let wait = async move {

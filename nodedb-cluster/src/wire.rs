@@ -71,7 +71,8 @@ pub struct Status {
     pub clients: ClientAddresses,
     /// The reason why the node should not lead, if there is one.
     pub problem: Option<String>,
-    /// The collections that the node has set aside. `None` while it loads its data.
+    /// The ids of the collections that the node has set aside because it cannot use them. `None` while the node loads its
+    /// data.
     pub set_aside: Option<Vec<u32>>,
     /// The index of the last committed entry in the node's log.
     pub committed: u64,
@@ -94,7 +95,8 @@ pub enum Request {
     /// Starts a snapshot transfer. The receiver answers with [`Response::Staged`]. Then the [`Piece`]s follow, and the
     /// final response.
     Snapshot(Transfer),
-    /// The leader has no room for the log that the receiver needs after its snapshot.
+    /// Tells the receiver that it cannot catch up. The leader has no disk space to keep the log entries that follow the
+    /// receiver's snapshot.
     Abandon,
     Status,
     /// Asks the leader for a timestamp at or above all acknowledged commits. The reply also has the Raft index that a
@@ -126,14 +128,15 @@ pub enum Response {
     Nodes(Vec<Member>),
     Joined(Box<Identity>),
     Done,
-    /// The sender must repeat the request: to the given node, or else to the same node.
+    /// The sender must repeat the request. If a node is given, the request goes to that node, and otherwise to the same
+    /// node again.
     Retry(Option<(NodeId, String)>),
     Refused(String),
     /// The sender is no longer a member.
     Removed,
 }
 
-/// A node as another one knows it.
+/// A cluster member, as another node sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Member {
     pub id: NodeId,

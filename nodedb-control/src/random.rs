@@ -4,7 +4,7 @@ use std::io::Read;
 
 use nodedb_types::{Failure, Result, SqlState};
 
-/// Random bytes of the operating system, for keys that clients must not guess.
+/// Returns `N` random bytes from the operating system, for secrets that clients must not be able to guess.
 pub fn random<const N: usize>() -> Result<[u8; N]> {
     let mut bytes = [0; N];
     let read = std::fs::File::open("/dev/urandom").and_then(|mut f| f.read_exact(&mut bytes));

@@ -63,8 +63,8 @@ impl Shutdown {
         let _ = self.stage.subscribe().wait_for(|now| *now >= stage).await;
     }
 
-    /// Awaits a connection's `work`, or returns `None` if a shutdown interrupts it. A shutdown interrupts the work as soon
-    /// as `is_idle` returns true or the grace period is over.
+    /// Awaits a connection's `work`, or returns `None` if a shutdown interrupts it. During a shutdown, the work is
+    /// interrupted as soon as `is_idle` returns true, and at the latest when the grace period ends.
     pub async fn unless_begun<T>(
         &self,
         work: impl Future<Output = T>,

@@ -108,7 +108,8 @@ impl<T> Chunks<T> {
         first.chain(self.chunks.iter().skip(chunk + 1).flatten())
     }
 
-    /// Returns the number of leading items that satisfy `before`, by binary search. No later item may satisfy it.
+    /// Returns the index of the first item for which `before` is false, by binary search. All items for which `before` is
+    /// true must come first.
     pub fn partition_point(&self, before: impl Fn(&T) -> bool) -> usize {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -177,7 +178,7 @@ impl Hasher for KeyHasher {
     }
 }
 
-/// A hash map whose growth moves few entries at a time.
+/// A hash map that grows in small steps, so that no insert has to move more than a few entries.
 pub struct SplitMap<K, V, S = KeyHasher> {
     /// By the middle bits of an entry's hash; the maps themselves use the others.
     maps: Vec<HashMap<K, V, S>>,

@@ -29,7 +29,7 @@ use crate::pace::Budget;
 
 pub type LocalFuture = Pin<Box<dyn Future<Output = ()>>>;
 
-/// The maximum number of tasks on one core. Once half of it is reached, new requests wait in their rings (B1).
+/// The maximum number of tasks on one core. Once a core has half this many, new requests wait in their rings (B1).
 pub const TASKS_MAX: usize = 1 << 16;
 const WORDS: usize = TASKS_MAX / 64;
 /// How often a turn looks for tasks that became ready in it: from a flush over applying to the
@@ -142,7 +142,7 @@ pub struct Executor {
     failure: Option<String>,
 }
 
-/// Starts background tasks from within tasks.
+/// A handle with which a running task starts background tasks.
 #[derive(Clone)]
 pub struct Spawner(Rc<RefCell<Vec<LocalFuture>>>);
 
@@ -191,7 +191,7 @@ impl Executor {
         self.panics
     }
 
-    /// The message of the first background task that panicked since the last call.
+    /// Returns the panic message of the first background task that has panicked since the last call, if any.
     pub fn take_failure(&mut self) -> Option<String> {
         self.failure.take()
     }
@@ -324,8 +324,8 @@ pub fn simulate() {
     ENDS.set(PanicScope::Core);
 }
 
-/// A guard that aborts the process if it is dropped by a panic. It protects changes to rows or to the log, which must never
-/// be left half done.
+/// A guard that aborts the process if a panic occurs while it is held. It protects changes to rows or to the log, which
+/// must never be left half done.
 pub struct Critical;
 
 impl Drop for Critical {
@@ -390,7 +390,7 @@ impl Signal {
     }
 }
 
-/// Deadlines of tasks, fired by the core's clock.
+/// The deadlines of a core's sleeping tasks. A task is woken when the core's clock passes its deadline.
 #[derive(Default)]
 pub struct Timers {
     now_ns: Cell<u64>,

@@ -6,7 +6,7 @@
 
 use nodedb_types::{Failure, Result, SqlState, Surrogate};
 
-/// The fields of a payload that are still to be read.
+/// A reader for the little-endian fields of a record's payload. It holds the bytes that have not been read yet.
 #[derive(Clone, Copy)]
 pub struct Fields<'a>(&'a [u8]);
 

@@ -17,7 +17,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use crate::io::{Create, IoError, IoErrorKind, IoHandle, OpenMode};
 
-/// The inventory's folder in a data directory.
+/// The name of the inventory folder in a data directory. The inventory lists the WAL and shard files that must exist.
 pub const FOLDER: &str = "inventory";
 
 /// Files that an error message names. It counts the others.
@@ -44,7 +44,7 @@ fn optional(result: Result<(), IoError>) -> Result<(), IoError> {
     }
 }
 
-/// Makes the inventory's folder, unless it exists.
+/// Creates the folder for the data directory's file inventory, unless it already exists.
 pub async fn create(io: &IoHandle, data_dir: &Path) -> Result<(), IoError> {
     match io.create_dir(data_dir.join(FOLDER)).await {
         Ok(()) => io.sync_dir(data_dir).await,
@@ -54,7 +54,8 @@ pub async fn create(io: &IoHandle, data_dir: &Path) -> Result<(), IoError> {
     }
 }
 
-/// Adds a file to the inventory. The file must be durable and not empty.
+/// Adds a file to the inventory (the list of files that must exist in the data directory). The file must be durable and not
+/// empty.
 pub async fn add(io: &IoHandle, file: &Path) -> Result<(), IoError> {
     let Some((inventory, entry)) = entry_of(file) else {
         return Ok(());
@@ -70,7 +71,8 @@ pub async fn add(io: &IoHandle, file: &Path) -> Result<(), IoError> {
     optional(added.await)
 }
 
-/// Adds each of these files to the inventory, unless it is listed already.
+/// Adds these files to the inventory (the list of files that must exist in the data directory). Files that are already
+/// listed are skipped.
 pub async fn complete(io: &IoHandle, data_dir: &Path, files: &[PathBuf]) -> Result<(), IoError> {
     let known: BTreeSet<PathBuf> = list(io, data_dir).await?.into_iter().collect();
     for file in files.iter().filter(|file| !known.contains(*file)) {
@@ -79,8 +81,8 @@ pub async fn complete(io: &IoHandle, data_dir: &Path, files: &[PathBuf]) -> Resu
     Ok(())
 }
 
-/// Removes these files from the inventory, so that the caller may then delete them. They must all belong to one data
-/// directory.
+/// Removes these files from the inventory (the list of files that must exist), so that the caller may then delete them.
+/// They must all belong to one data directory.
 pub async fn forget(io: &IoHandle, files: &[PathBuf]) -> Result<(), IoError> {
     let mut changed = None;
     for (inventory, entry) in files.iter().filter_map(|file| entry_of(file)) {
@@ -135,7 +137,7 @@ pub async fn missing(io: &IoHandle, data_dir: &Path) -> Result<Vec<PathBuf>, IoE
     Ok(missing)
 }
 
-/// Fails with XX001 and names the files, if any are missing.
+/// Fails with XX001 if the list of missing files is not empty. The error names the files.
 pub fn refuse(missing: &[PathBuf]) -> Result<()> {
     if missing.is_empty() {
         return Ok(());

@@ -55,7 +55,8 @@ pub struct LargeBytes {
 }
 
 impl LargeBytes {
-    /// Takes over a buffer. Fails with 53200 if the statement has no memory for it.
+    /// Takes ownership of a buffer and charges its size to the statement's memory account. Fails with 53200 if the
+    /// statement has no memory for it.
     pub fn new(task: Task<'_>, bytes: Vec<u8>) -> Result<LargeBytes> {
         let mut charge = Charge::new(task.statement.account.clone());
         let charged = charge.add(bytes.len());
@@ -64,7 +65,8 @@ impl LargeBytes {
         charged.map(|()| large)
     }
 
-    /// Takes over a buffer without charging the statement for it, because its sender is already charged.
+    /// Takes ownership of a buffer without charging it to the statement's memory account. The sender of the buffer has
+    /// already been charged for it.
     pub fn uncharged(task: Task<'_>, bytes: Vec<u8>) -> LargeBytes {
         let offload = task.host.offload().cloned();
         LargeBytes {
@@ -94,7 +96,8 @@ impl Drop for LargeBytes {
     }
 }
 
-/// Calls `see` with one piece of the out-of-line values stored at `place`. Fails with 72000 if they were freed.
+/// Reads piece number `at` of a large row's out-of-line values, and passes it to `see`. `place` is the location of these
+/// values. Fails with 72000 if they have been freed.
 pub async fn read_piece<T>(
     rows: &dyn Rows,
     budget: &Budget,
@@ -256,8 +259,8 @@ impl Task<'_> {
         Ok(large)
     }
 
-    /// Builds an ordinary row from the given columns of a stub (a row whose long values are stored out of line), in the
-    /// given order. It reads the out-of-line values of these columns.
+    /// Builds an ordinary row that has only the given `columns` of `stub`, in that order. A stub is a row whose long values
+    /// are stored out of line. Those values are read in for the chosen columns.
     pub async fn project(
         self,
         rows: &dyn Rows,
@@ -279,8 +282,9 @@ impl Task<'_> {
             .await
     }
 
-    /// Reads the out-of-line values of the row `stub` into a one-row batch, where they replace NULL placeholders. `inputs`
-    /// says which of the batch's columns come from the row.
+    /// Fills in the out-of-line values of a one-row batch that was built from `stub` (a row whose long values are stored
+    /// out of line). The values replace NULL placeholders. For each column of the batch, `inputs` names the row's column
+    /// that it comes from, if any.
     pub async fn complete(
         self,
         rows: &dyn Rows,
@@ -317,8 +321,8 @@ impl Task<'_> {
             .map_err(|error| Failure::internal(format!("a large row: {error}")))
     }
 
-    /// Builds a one-row batch from the `inputs` of a stub (a row whose long values are stored out of line), and reads those
-    /// values in. `named` has the name and type of each input.
+    /// Builds a one-row batch from `stub` (a row whose long values are stored out of line), and reads in the out-of-line
+    /// values that it needs. `inputs` selects the columns or document fields, and `named` has the name and type of each.
     pub async fn batch_of(
         self,
         rows: &dyn Rows,

@@ -80,7 +80,7 @@ impl Task<'_> {
         self.check()
     }
 
-    /// Fails with 57014 when the reader has gone or the statement's time is up.
+    /// Fails with 57014 if the requester has stopped reading the reply, or if the statement has timed out.
     pub fn check(self) -> Result<()> {
         if self.requester.is_cancelled() {
             return Err(cancelled());
@@ -99,11 +99,14 @@ impl Task<'_> {
     }
 }
 
-/// A row rewrite that waits to be offloaded, with the current row and the proposed row.
+/// A computation of a row's new version that is waiting to move to another thread. It holds the [`RowRewrite`], the current
+/// row, and the row that an upsert proposes, if any.
 pub type Pending = (Arc<dyn RowRewrite>, Arc<[u8]>, Option<Box<[u8]>>);
 
-/// Computes the new version of a row for a write, and lets a slow computation move to another thread. The row need not stay
-/// locked meanwhile. The writer reads the row again afterwards, and uses the result only if the row is unchanged.
+/// Computes the new version of a row for a write, and moves slow computations to another thread.
+///
+/// The row need not stay locked while the other thread works. Afterwards the writer reads the row again, and uses the
+/// result only if the row is unchanged.
 #[derive(Default)]
 pub struct Rewriter {
     pending: Option<Pending>,
@@ -112,8 +115,8 @@ pub struct Rewriter {
 }
 
 impl Rewriter {
-    /// Computes the rewrite of the row `current`. If that takes too long or involves a large value, it returns
-    /// [`Rewrite::Keep`] and leaves the rewrite pending; see [`Rewriter::is_pending`].
+    /// Computes the new version of the row `current`. If that takes too long or involves a large value, the computation is
+    /// left pending and [`Rewrite::Keep`] is returned as a placeholder. See [`Rewriter::is_pending`].
     pub fn rewrite(
         &mut self,
         with: &Arc<dyn RowRewrite>,
@@ -138,25 +141,25 @@ impl Rewriter {
         })
     }
 
-    /// Whether the last rewrite took too long and must be offloaded. If so, the caller must discard any decision based on
-    /// its result.
+    /// Whether the last computation of a new row version took too long and must move to another thread. If so, its result
+    /// was only a placeholder, and the caller must discard any decision based on it.
     pub fn is_pending(&self) -> bool {
         self.pending.is_some()
     }
 
-    /// Whether a rewrite was offloaded before.
+    /// Whether this rewriter has already moved the computation of a new row version to another thread.
     pub fn has_offloaded(&self) -> bool {
         self.has_offloaded
     }
 
-    /// Takes the pending rewrite, to compute it on another thread.
+    /// Takes the pending computation of a new row version, so that the caller can run it on another thread.
     pub fn take_pending(&mut self) -> Option<Pending> {
         self.has_offloaded = true;
         self.pending.take()
     }
 
-    /// Stores the result that another thread computed for the rewrite of the row `current`. If the new row is large, the
-    /// result is a stub (a row whose long values are stored out of line).
+    /// Stores the new version of the row `current`, which another thread has computed. A large new row is given as a stub
+    /// (a row whose long values are stored out of line).
     pub fn resolve(&mut self, current: Arc<[u8]>, result: Result<Rewrite>) {
         self.known = Some((current, result));
     }
@@ -184,7 +187,7 @@ pub trait Host {
     /// The CPU time of this thread, in nanoseconds.
     fn cpu_ns(&self) -> u64;
 
-    /// Threads for computations that are too long for a turn; there are none in a simulation.
+    /// Returns the threads that run computations that are too long for a turn. Returns `None` in a simulation.
     fn offload(&self) -> Option<&Offload> {
         None
     }
@@ -195,7 +198,7 @@ pub trait Host {
     }
 }
 
-/// Creates the 57014 error for a statement whose reader has gone away.
+/// Creates the 57014 error for a statement that is cancelled because nobody reads its reply any more.
 pub fn cancelled() -> Failure {
     Failure::new(
         SqlState::QueryCanceled,

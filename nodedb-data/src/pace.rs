@@ -15,8 +15,8 @@ use std::task::{Context, Poll, Waker};
 pub const UNITS_PER_TURN: u32 = 500;
 /// The number of work units between two checks for newly arrived requests, which end the turn early.
 pub const LOOK_UNITS: u32 = 100;
-/// The maximum number of work units by which a turn's last indivisible step may exceed the budget. This limit keeps every
-/// turn below a millisecond.
+/// The maximum number of work units by which a turn may exceed its budget. A turn exceeds it when its last step cannot be
+/// split. This limit keeps every turn below a millisecond.
 pub const OVERDRAFT_MAX: u32 = 8_500;
 
 /// The cost of finding one row and accessing its values, in work units.
@@ -34,14 +34,14 @@ pub const EXPRESSION_CALL: u32 = 20;
 /// The cost in work units of evaluating an expression for one row. It includes copying the row into the batch if the row is
 /// read on its own.
 pub const EXPRESSION_ROW: u32 = 6;
-/// The number of rows that one work unit pays for when a batch is processed, by evaluating an ordinary expression or by
-/// adding its rows to groups.
+/// The number of rows that are processed per work unit in a batch. It applies to evaluating an ordinary expression and to
+/// adding rows to their groups.
 pub const ROWS_PER_UNIT: u32 = 2;
 
 /// Tells whether something has arrived that should not wait for the end of the turn.
 type Arrivals = Box<dyn Fn() -> bool>;
 
-/// The units that are left in this turn of a core, shared by its tasks.
+/// The work units that a core may still spend in its current turn. All tasks of the core share this budget.
 pub struct Budget {
     left: Cell<u32>,
     overdrawn: Cell<u32>,
@@ -72,8 +72,8 @@ impl Budget {
         }
     }
 
-    /// Creates a budget whose turns may end early when a request arrives. `arrivals` returns true if one has arrived. See
-    /// [`Budget::look_for_arrivals`].
+    /// Creates a work budget that can end a turn early when a new request arrives. The callback `arrivals` returns true if
+    /// a request has arrived. See [`Budget::look_for_arrivals`].
     pub fn cut_short_by(units: u32, arrivals: impl Fn() -> bool + 'static) -> Budget {
         Budget {
             arrivals: Some(Box::new(arrivals)),
@@ -90,7 +90,8 @@ impl Budget {
         self.look_at.set(0);
     }
 
-    /// Adds `units` to the current turn's budget, minus any overdraft.
+    /// Adds `units` to the current turn's budget. If the turn has already exceeded its budget, that excess is deducted
+    /// first.
     pub fn extend(&self, units: u32) {
         let covered = units.min(self.overdrawn.get());
         self.overdrawn.set(self.overdrawn.get() - covered);
@@ -139,7 +140,7 @@ impl Budget {
         self.left.get()
     }
 
-    /// The work units that indivisible steps have spent beyond the turn's budget.
+    /// The number of work units by which the current turn has exceeded its budget, because a step could not be split.
     pub fn overdrawn(&self) -> u32 {
         self.overdrawn.get()
     }
@@ -161,8 +162,8 @@ impl Budget {
         Poll::Ready(())
     }
 
-    /// Drives a pollable step of an index or of the store to its end, over as many turns as it
-    /// takes.
+    /// Calls `step` repeatedly until it returns `Ready`, over as many turns as that takes. `step` is an incremental
+    /// operation of an index or of the store.
     pub async fn drive<T>(&self, mut step: impl FnMut(&Turn<'_>) -> Poll<T>) -> T {
         poll_fn(|cx| {
             if self.poll_turn(cx).is_pending() {
@@ -182,11 +183,11 @@ impl Budget {
     }
 }
 
-/// The budget and the waker that a step of work gets from the current turn.
+/// The work budget and the waker of the current turn, which are passed to a pollable step of work.
 ///
-/// A pollable step is called with units left and does at least one indivisible piece of work. It returns `Pending` in two
-/// cases. If [`Turn::spend`] said that nothing is left, it is called again in a later turn. After a page miss, the read of
-/// the page wakes [`Turn::waker`].
+/// A step is called only while some budget is left, and it does at least one indivisible piece of work. It returns
+/// `Pending` in two cases. If [`Turn::spend`] reported that the budget is used up, the step is called again in a later
+/// turn. If the step needs a page that is not in memory, [`Turn::waker`] is woken once the page has been read.
 pub struct Turn<'a> {
     pub budget: &'a Budget,
     pub waker: &'a Waker,

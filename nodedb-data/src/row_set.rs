@@ -69,19 +69,19 @@ impl RowSet {
         was
     }
 
-    /// The ids of one block.
+    /// Returns the set's row ids in one block, or `None` if it has none there.
     pub fn block(&self, block: u16) -> Option<&BlockSet> {
         let at = self.position(block).ok()?;
         Some(&self.blocks[at].1)
     }
 
-    /// The first block at or above `from` that has ids.
+    /// Returns the first block at or above `from` in which the set has row ids.
     pub fn next_block(&self, from: u16) -> Option<u16> {
         let at = self.blocks.partition_point(|(block, _)| *block < from);
         self.blocks.get(at).map(|(block, _)| *block)
     }
 
-    /// Adds ids of one block.
+    /// Adds `ids`, which are row ids within `block`, to the set.
     pub fn union_block(&mut self, block: u16, ids: &BlockSet) {
         if ids.is_empty() {
             return;

@@ -30,7 +30,8 @@ use crate::store::row_log::RowLog;
 pub struct Version<'a> {
     /// The row's values, in the encoding of `nodedb_types::row`.
     pub row: &'a [u8],
-    /// The row's key in canonical bytes. A hidden key has eight bytes.
+    /// The row's primary key, in its canonical byte encoding. A hidden key (generated for a table without a primary key)
+    /// has eight bytes.
     pub key: &'a [u8],
     pub surrogate: Surrogate,
     /// When this version was committed.
@@ -70,8 +71,8 @@ pub trait Rows {
         None
     }
 
-    /// Returns the index, if this shard has it. A reader may keep using the index even after `DROP INDEX`, because
-    /// [`Rows::changed_since`] reports the rows that change later.
+    /// Returns the index with this id, if this shard has it. A reader may keep using the index after `DROP INDEX`. Its
+    /// results stay correct, because [`Rows::changed_since`] reports the rows that change later.
     fn index(&self, index: IndexId) -> Option<SharedIndex>;
 
     /// The number of live rows in the latest applied state.
@@ -90,7 +91,8 @@ pub trait Rows {
     /// [`Rows::next_changed_block`] and [`Rows::changed_after`] fail in the same way.
     fn changed_since(&self, snapshot: CommitTs, block: u16) -> Result<BlockSet>;
 
-    /// The first block at or above `from` in which [`Rows::changed_since`] is not empty.
+    /// Returns the first block at or above `from` that has rows which changed after `snapshot`. See
+    /// [`Rows::changed_since`].
     fn next_changed_block(&self, snapshot: CommitTs, from: u16) -> Result<Option<u16>>;
 
     /// Returns the current position in the table's sequence of changes. [`Rows::changed_after`] with this mark returns the
@@ -100,11 +102,13 @@ pub trait Rows {
     /// Returns the rows that changed at or after `mark`. `snapshot` is the snapshot of the reader that took the mark.
     fn changed_after(&self, mark: Mark, snapshot: CommitTs) -> Result<RowSet>;
 
-    /// Calls `see` with the version of a row that is visible at `snapshot`. Returns false if there is none. Fails with
-    /// 72000 if the history for that snapshot is gone.
+    /// Calls `see` with the version of a row that is visible at `snapshot`. Returns false if no version is visible. Fails
+    /// with 72000 if the snapshot is so old that its row versions have been released.
     ///
-    /// `see` is called at most once, in the call that returns `Ready`. Pass a new `reading` for each row, and the same one
-    /// again after `Pending`. The caller charges [`crate::pace::ROW_READ`]. The shard charges any extra work, such as
+    /// `see` is called at most once, in the call that returns `Ready`. Pass a new `reading` for each row, and pass the same
+    /// one again after `Pending`.
+    ///
+    /// The caller must charge [`crate::pace::ROW_READ`] to the work budget. The shard charges any extra work, such as
     /// following old versions.
     fn poll_read(
         &self,
@@ -127,8 +131,9 @@ pub trait Rows {
         self.poll_read(surrogate, CommitTs(u64::MAX), reading, turn, see)
     }
 
-    /// Calls [`Rows::poll_read`] for each row from `ids[*done]` on, and counts the finished rows in `done`. `see` returns
-    /// whether to continue. Fails with XX000 if a row is not visible at the snapshot. The shard charges the work units.
+    /// Reads the rows in `ids` with [`Rows::poll_read`], and calls `see` for each until it returns false. `done` counts the
+    /// finished rows, and each call resumes there. Fails with XX000 if a row is not visible at the snapshot. The shard
+    /// charges the work units.
     fn poll_each(
         &self,
         ids: &[u32],
@@ -151,9 +156,9 @@ pub trait Rows {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads the wanted columns from columnar storage, for a prefix of the rows in `ids`. Returns `None` if none of the
-    /// rows is columnar. The ids must ascend, and each row must be visible at the snapshot. The shard charges the work
-    /// units.
+    /// Reads the `wanted` columns from columnar storage, for some leading rows of `ids`. Returns `None` if none of the rows
+    /// is stored in columnar form. The ids must ascend, and each row must be visible at the snapshot. The shard charges the
+    /// work units.
     fn poll_columns(
         &self,
         ids: &[u32],

@@ -31,7 +31,7 @@ pub struct LogServer {
     log: Option<Box<dyn EventLog>>,
 }
 
-/// A function that opens the event log, like [`OpenEventLog`], but that stays on one thread.
+/// A function that opens the event log. Unlike [`OpenEventLog`], it cannot be sent to another thread.
 pub type OpenLog = Box<dyn Fn() -> Result<Box<dyn EventLog>>>;
 
 impl LogClient {
@@ -45,14 +45,15 @@ impl LogClient {
         Ok((LogClient { jobs }, thread))
     }
 
-    /// Creates a client and its server without a thread. The caller serves each request by calling [`LogServer::step`].
+    /// Creates a connected [`LogClient`] and [`LogServer`] without starting a thread for reading the WAL. The caller must
+    /// serve each request by calling [`LogServer::step`].
     pub fn beside(open: OpenLog) -> (LogClient, LogServer) {
         let (jobs, queue) = sync_channel(QUEUE);
         (LogClient { jobs }, LogServer::new(queue, open))
     }
 
-    /// Reads one page of events from the WAL. The permit is handed back with the page, and the caller must keep it as long
-    /// as it holds the page.
+    /// Reads one page of events from the WAL, and returns it together with `permit`. The caller must keep the permit as
+    /// long as it holds the page.
     pub async fn page(&self, query: LogQuery, permit: LogPermit) -> Result<(LogPage, LogPermit)> {
         let (answer, answered) = oneshot::channel();
         self.jobs

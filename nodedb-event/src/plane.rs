@@ -54,7 +54,7 @@ enum Request {
     Feed(FeedRequest, FeedAnswer),
 }
 
-/// A request to read a change stream, which waits for the event plane to serve it.
+/// A request to read a change stream. It is queued until the event plane serves it.
 pub struct Opened {
     request: StreamRequest,
     to: StreamSender,
@@ -207,8 +207,8 @@ pub struct EventPlane {
 }
 
 impl EventPlane {
-    /// Starts the plane over cores that have recovered. Fails when the process is out of threads
-    /// or file descriptors.
+    /// Starts the event plane on its own thread. Call it after the cores have recovered. Fails if the process is out of
+    /// threads or file descriptors.
     pub fn start(ends: EventEnds, clock: Arc<Clock>, open_log: OpenEventLog) -> io::Result<Self> {
         let (log, log_thread) = LogClient::start(open_log)?;
         let (streams, requests) = opening();
@@ -247,7 +247,7 @@ impl EventPlane {
         self.streams.clone()
     }
 
-    /// The handle by which control registers live queries.
+    /// Returns the handle through which the control plane registers live queries.
     pub fn router(&self) -> Router {
         self.router.clone()
     }

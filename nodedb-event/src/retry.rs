@@ -17,27 +17,28 @@ pub enum OnFailure {
     RejectBatch,
 }
 
-/// What is known about one failed attempt to apply a batch.
+/// The details of one failed attempt to apply a batch of events.
 #[derive(Clone, Copy)]
 pub struct FailedBatch {
     /// The number of events in the batch.
     pub events: usize,
     /// Whether a smaller batch could succeed.
     pub is_helped_by_halving: bool,
-    /// Whether the cause is the server's state, such as a full disk. Such a failure never makes a dead letter.
+    /// Whether the failure is transient because it is caused by the server's state, such as a full disk. A transient
+    /// failure never turns events into dead letters.
     pub is_transient: bool,
-    /// The number of failures of this kind after which the events become dead letters.
+    /// The maximum number of attempts for this kind of failure. When it is reached, the events become dead letters.
     pub attempts_max: u32,
 }
 
-/// The step that follows a failed batch.
+/// The action that an event consumer takes after a batch has failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NextStep {
     /// Try a smaller batch at once.
     TrySmaller,
     /// Try again after [`Retries::pause`].
     Pause,
-    /// Make dead letters of the batch's events.
+    /// Give up on the batch, and turn its events into dead letters.
     SetAside,
 }
 
@@ -65,7 +66,7 @@ impl Retries {
         self.events_max
     }
 
-    /// The number of failed attempts at the current events, without transient failures.
+    /// The number of failed attempts to apply the current events. Transient failures are not counted.
     pub fn attempts(&self) -> u32 {
         self.attempts
     }
@@ -80,12 +81,13 @@ impl Retries {
         self.events_max = self.events_max.saturating_mul(2);
     }
 
-    /// Makes the next pause the shortest one.
+    /// Resets the failure count, so that the exponential backoff starts again with the shortest pause.
     pub fn forget_failures(&mut self) {
         self.failures = 0;
     }
 
-    /// Gives the next events their full number of attempts. Call it when the consumer's position has moved.
+    /// Resets the count of failed attempts that lead to a dead letter. Call it when the consumer has moved on to new
+    /// events.
     pub fn forget_attempts(&mut self) {
         self.attempts = 0;
     }
@@ -95,7 +97,7 @@ impl Retries {
         self.failures = self.failures.saturating_add(1);
     }
 
-    /// Decides what follows a failed batch.
+    /// Records that a batch of events has failed, and returns what the consumer should do next.
     pub fn after(&mut self, failed: FailedBatch) -> NextStep {
         if self.policy != OnFailure::RejectBatch && failed.events > 1 && failed.is_helped_by_halving
         {

@@ -39,7 +39,7 @@ impl Demand {
 /// The state that the tasks of the event plane share.
 pub struct Shared {
     pub bus: RefCell<Bus>,
-    /// Notified when more commits have become final.
+    /// Notified when more commits have become final, which means that all their events have arrived from the cores.
     pub news: Notify,
     pub log: LogClient,
     /// The permits that readers need in order to hold a page of the WAL in memory.
@@ -55,7 +55,8 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Drains the cores' event rings. If more commits have become final, it wakes the readers and returns true.
+    /// Drains the cores' event rings. If this makes more commits final (all their events have arrived), it wakes the change
+    /// stream readers and returns true.
     pub fn drain(&self) -> bool {
         let advanced = self.bus.borrow_mut().drain();
         if advanced {
@@ -64,9 +65,10 @@ impl Shared {
         advanced
     }
 
-    /// Waits for a permit to read one page of the WAL. Permits are granted in the order of the requests, and a reader
-    /// queues again for each page, so all readers advance at the same pace. Both the number of readers and the time for
-    /// which a permit is held are limited.
+    /// Waits for a permit to read one page of the WAL. Permits are granted in request order, and a reader queues again for
+    /// each page, so all readers advance at the same pace.
+    ///
+    /// The wait is bounded, because there is a limit on the number of readers and on how long each may hold a permit.
     pub async fn permit(&self) -> LogPermit {
         if let Ok(permit) = self.permits.clone().try_acquire_owned() {
             return permit;

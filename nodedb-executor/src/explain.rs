@@ -41,7 +41,7 @@ pub struct Explained {
 }
 
 impl Explained {
-    /// Appends, under a title, the plan of a part of the statement that runs before the main part.
+    /// Appends the plan of a part of the statement that runs before the main part. The plan is indented under `title`.
     pub fn add_part(&mut self, kind: &str, title: String, part: Explained) {
         self.add_node(0, kind, &title);
         self.lines.push(title);

@@ -14,8 +14,10 @@ impl ByteLedger {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Charges `bytes` to a claimant, and returns the total that all claimants held before. Returns `None` if the claimant
-    /// would exceed its fair share. `capacity` is given that total and returns the capacity of the resource.
+    /// Charges `bytes` to a claimant (such as a role). Returns the total bytes that all claimants held before the charge,
+    /// or `None` if this claimant would exceed its fair share.
+    ///
+    /// `capacity` computes the capacity of the resource from the bytes currently held.
     pub fn take(
         &self,
         claimant: Claimant,

@@ -10,12 +10,13 @@ use nodedb_sql::statement::array::{BOUNDS, TILE_EXTENTS};
 use nodedb_types::failure::Object;
 use nodedb_types::{Collection, DataType, Engine, Failure, Index, Result, SqlState, Value};
 
-/// The name of the array table option that decides whether unwritten cells count as cells with default values.
+/// The name of the option `dense` of an array table. It decides whether cells that were never written count as cells with
+/// default values.
 pub const DENSE: &str = "dense";
-/// The option of a new array table that gives the name of its tile index. It is used by dumps and is not stored.
+/// The `CREATE` option that names the tile index of an array table. Dumps use this option, and it is not stored.
 pub const TILE_INDEX: &str = "tile_index";
-/// The option of a new array table that lists its key columns by number, counted from 1. Dumps need it, because `pg_dump`
-/// creates a table without its key. The option is not stored.
+/// The `CREATE` option that lists the key columns of an array table by number, counted from 1. Dumps need it, because
+/// `pg_dump` creates a table without its key. The option is not stored.
 pub const DIMENSIONS: &str = "dimensions";
 
 /// The function that computes the number of a tile.
@@ -58,7 +59,7 @@ impl Dimension {
         (first, first.saturating_add(self.extent - 1).min(self.high))
     }
 
-    /// The error for a coordinate outside of the bounds.
+    /// Creates the error for a coordinate that is outside the bounds of this array dimension.
     pub(crate) fn outside(&self, code: SqlState, coordinate: i64, name: &str) -> Failure {
         let Dimension { low, high, .. } = self;
         let message = format!("coordinate {coordinate} is out of bounds for dimension \"{name}\"");
@@ -239,7 +240,7 @@ impl Tiling {
         row[self.tile_column] = number.map_or(Value::Null, Value::Int8);
     }
 
-    /// Fails with 23514 for a row outside of the bounds.
+    /// Fails with 23514 if a row's coordinates are outside the bounds of the array table.
     pub fn check(&self, row: &[Value]) -> Result<()> {
         let Some((dimension, coordinate)) = self.cell(row).find(|(d, at)| !d.contains(*at)) else {
             return Ok(());

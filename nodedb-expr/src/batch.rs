@@ -24,7 +24,7 @@ pub fn array_of<'a>(
     Ok(builder.finish()?.column(0).clone())
 }
 
-/// The only cell of a one-row array.
+/// Returns the value in an Arrow array that has exactly one row.
 pub fn single(array: &dyn Array, data_type: &DataType) -> Result<Value> {
     value_at(array, 0, data_type)
 }

@@ -41,7 +41,7 @@ pub trait Catalog: Send + Sync {
     /// Returns all roles, ordered by name.
     fn roles(&self) -> Vec<Arc<Role>>;
 
-    /// Returns the privileges that apply to the statements bound against this catalog.
+    /// Returns the privileges with which statements are bound against this catalog.
     fn who(&self) -> Arc<Authority>;
 
     /// Returns the privileges of a role, including those inherited from the roles that it belongs to.
@@ -67,7 +67,7 @@ pub trait Catalog: Send + Sync {
     /// The indexes of a collection, in every state.
     fn indexes(&self, collection: CollectionId) -> Vec<Arc<Index>>;
 
-    /// Returns the indexes of a collection. It works both for a table and for the history of a system-versioned table.
+    /// Returns the indexes of a collection, which may be a table or the history of a system-versioned table.
     fn indexes_of(&self, collection: &Collection) -> Vec<Arc<Index>> {
         let all = self.indexes(collection.table_id());
         match collection.history_columns() {
@@ -187,7 +187,7 @@ pub trait Catalog: Send + Sync {
     /// Returns the virtual table with this name, if the implementer of the catalog provides it.
     fn virtual_table(&self, schema: &str, name: &str) -> Option<Arc<dyn VirtualTable>>;
 
-    /// Returns the counters that the node keeps for an object, as columns of the statistics views.
+    /// Returns the node's statistics counters for an object, as column values for the statistics views.
     fn counters(&self, _of: Counted<'_>) -> Fields {
         Fields::new()
     }
@@ -197,8 +197,8 @@ pub trait Catalog: Send + Sync {
         0
     }
 
-    /// Returns the rows of a system view that shows the node's current state. The rows are those visible to the session
-    /// with this process id.
+    /// Returns the rows of a system view that shows the node's current state. It includes only the rows that the session
+    /// with this process id may see.
     fn state(&self, _view: StateView, _process_id: i32) -> Vec<Fields> {
         Vec::new()
     }
@@ -238,8 +238,8 @@ pub trait Files: Send + Sync {
     /// different columns.
     fn table(&self, path: &str) -> Result<Arc<dyn VirtualTable>>;
 
-    /// Opens a file as a table for an import. Unlike [`Files::table`], it does not truncate times with nanoseconds: reading
-    /// such a time fails.
+    /// Opens a file as a table for an import. Reading a time with nanosecond precision from it fails, whereas
+    /// [`Files::table`] truncates such a time.
     fn exact_table(&self, path: &str) -> Result<Arc<dyn VirtualTable>>;
 
     /// Starts writing a file with these columns, in the format that the path's extension names. An existing file stays
@@ -260,11 +260,11 @@ pub trait FileWriter {
 pub struct SystemTable {
     /// The definition of the system collection. It has no key, because its rows are not assigned to shards by key.
     pub collection: Arc<Collection>,
-    /// The SQL condition that selects the rows which statements can see.
+    /// The SQL condition that a row of the system table must satisfy to be visible to statements.
     pub condition: &'static str,
 }
 
-/// The sessions of this node, for the functions that act on them.
+/// The interface through which SQL functions inspect and signal the sessions of this node.
 pub trait Sessions: Send + Sync {
     /// Cancels a session's statement or terminates the session. Returns false if no session has this process id. Fails with
     /// 42501 if the requesting role `by` lacks the privilege.
@@ -280,7 +280,7 @@ pub trait Sessions: Send + Sync {
         0.0
     }
 
-    /// The sessions that keep a session from getting a lock.
+    /// Returns the process ids of the sessions that block the given session from acquiring a lock.
     fn blockers(&self, process_id: i32) -> Vec<i32>;
 
     /// Discards entries of `pg_stat_statements`. `only` selects them by role OID, database OID and query id, and 0 matches
@@ -293,7 +293,7 @@ pub trait Sessions: Send + Sync {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signal {
-    /// The statement that runs fails with 57014.
+    /// Cancels the session's running statement, which fails with 57014.
     Cancel,
     /// The session ends with 57P01.
     Terminate,
@@ -304,7 +304,7 @@ pub enum Signal {
 pub struct SequenceState {
     pub definition: Arc<Sequence>,
     pub position: Position,
-    /// The number of further values that are already reserved for the sequence.
+    /// The number of upcoming values of the sequence that are already reserved but not yet used.
     pub reserved: u64,
 }
 
@@ -331,10 +331,10 @@ pub struct AdvisoryLock {
     pub is_of_transaction: bool,
 }
 
-/// The advisory locks of a session, as one statement uses them. None of the calls waits.
+/// The interface through which one statement takes and releases its session's advisory locks. Its methods never block.
 pub trait AdvisoryLocks: Send + Sync {
     /// Tries to take an advisory lock, and returns whether it succeeded. If another session holds a conflicting lock and
-    /// `waits` is set, it fails instead of returning false. The statement is then retried later.
+    /// `waits` is set, the call returns an error instead of false. That error causes the statement to be retried later.
     fn lock(&self, lock: AdvisoryLock, waits: bool) -> Result<bool>;
 
     /// Releases a session-level advisory lock. Returns false if the session does not hold it.
@@ -351,7 +351,7 @@ pub trait Notifications: Send + Sync {
     fn notify(&self, channel: &str, payload: &str) -> Result<()>;
 }
 
-/// The sequences of the node, as one statement uses them. None of the calls waits.
+/// The interface through which one statement uses the node's sequences. Its methods never block.
 pub trait Sequences: AdvisoryLocks + Notifications {
     /// Returns the next value of a sequence. Fails with 42P01 if it does not exist, 42809 if the relation is not a
     /// sequence, and 2200H if the sequence is exhausted.
@@ -367,7 +367,7 @@ pub trait Sequences: AdvisoryLocks + Notifications {
     /// of bounds.
     fn set(&self, sequence: SequenceRef<'_>, value: i64, is_called: bool) -> Result<()>;
 
-    /// The sequence that belongs to a column, as `schema.name`.
+    /// Returns the name of the sequence that a column owns, as `schema.name`, or `None` if it owns none.
     fn owned(&self, table: &str, column: &str) -> Result<Option<String>>;
 }
 
@@ -411,8 +411,8 @@ pub trait VirtualTable: Send + Sync {
         None
     }
 
-    /// If this table holds the rows returned by an earlier part of the statement, returns the position of that part.
-    /// Otherwise returns `None`.
+    /// If this table holds the rows that an earlier part of the statement returned, returns the position of that part in
+    /// the statement. Otherwise returns `None`.
     fn written_by(&self) -> Option<usize> {
         None
     }
@@ -430,7 +430,7 @@ pub struct ResultColumn {
 
 /// The table column that a result column comes from: the table's OID and the column's number, or zeros if there is none.
 ///
-/// It is not part of a result's shape, so all values of this type compare as equal.
+/// All values of this type compare as equal, so that the source is ignored when result columns are compared.
 #[derive(Debug, Clone, Copy, Default, Eq)]
 pub struct ColumnSource {
     pub table: u32,
@@ -461,8 +461,8 @@ pub struct SessionInfo {
     pub text: crate::text_search::TextSettings,
     /// The search path, in which names without a schema are looked up.
     pub path: Arc<SearchPath>,
-    /// The setting `row_security`. If it is true, row policies filter rows. If it is false, a statement that they would
-    /// filter fails instead.
+    /// The setting `row_security`. If it is true, row policies filter rows. If it is false, a statement that is subject to
+    /// a row policy fails instead.
     pub row_security: bool,
     /// The setting `system_time`, a timestamp or the number of a commit.
     pub system_time: Option<Arc<str>>,

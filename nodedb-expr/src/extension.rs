@@ -147,8 +147,8 @@ pub struct Extension {
     pub name: RelationName,
     pub comment: Option<String>,
     pub access: Access,
-    /// Whether this entry records that the extension was dropped. Only [`PLPGSQL`] needs that, because it counts as
-    /// installed when it has no entry.
+    /// Whether this entry records that the extension was dropped. Only [`PLPGSQL`] needs such a record, because that
+    /// extension counts as installed when the catalog has no entry for it.
     pub is_dropped: bool,
 }
 

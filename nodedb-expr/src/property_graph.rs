@@ -79,7 +79,8 @@ impl PropertyGraph {
         element.ends.map_or([0, 0], widths)
     }
 
-    /// The types of the columns of an element's key, source key and destination key.
+    /// Returns three lists of column types for a vertex or edge table: those of its key, its source key and its destination
+    /// key.
     pub fn key_types(&self, element: usize) -> [Vec<DataType>; 3] {
         let width = |e: &Element| {
             e.key_width + self.end_widths(e).iter().sum::<usize>() + e.properties.len()
@@ -104,7 +105,7 @@ impl PropertyGraph {
         None
     }
 
-    /// The subqueries of the stored query, one for each element.
+    /// Returns the defining subquery of each vertex table and edge table, taken from the graph's stored query.
     pub fn element_queries(&self) -> Result<Vec<ElementQuery>> {
         let query = parse::query(&self.view.query)?;
         let items = select_of(query).map(|select| select.from);

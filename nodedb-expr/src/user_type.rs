@@ -35,8 +35,8 @@ pub enum Body {
 pub struct Composite {
     row: RowType,
     definition: Option<Pin>,
-    /// The number of attributes that the type has ever had, dropped ones included. It is also the slot of the next new
-    /// attribute.
+    /// The number of attributes that the composite type has ever had, including dropped ones. The next new attribute gets
+    /// this number as its slot.
     pub slots: usize,
 }
 
@@ -112,7 +112,7 @@ impl UserType {
         oid::of_type(self.id)
     }
 
-    /// Returns the type that a declaration gets when it names this user-defined type.
+    /// Returns the resolved type of a column or variable that is declared with this user-defined type.
     pub fn declared(&self) -> Declared {
         match &self.body {
             Body::Enum(labels) => labels.data_type().into(),
@@ -160,8 +160,8 @@ impl UserType {
         })
     }
 
-    /// Returns a copy of the type with `link` applied to its attribute types or its base type. `link` returns a replacement
-    /// type, or `None` to keep one. Returns `None` if nothing was replaced.
+    /// Returns a copy of the type in which its attribute types or its base type are replaced, or `None` if nothing changes.
+    /// `link` is called for each of those types, and returns the replacement or `None` to keep the type.
     pub fn linked(&self, link: impl Fn(DataType) -> Option<DataType>) -> Option<UserType> {
         self.parts().iter().find_map(|part| link(part.data_type))?;
         let relink = |of: &mut DataType| *of = link(*of).unwrap_or(*of);

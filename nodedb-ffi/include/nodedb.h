@@ -149,28 +149,33 @@ ndb_value ndb_bytes(const void *bytes, size_t length);
 ndb_value ndb_vector(const float *elements, size_t length);
 
 /* ---- Connections ---- */
-/* Connects to a server, if `location` is a URL such as ndb://user:password@host:6433/database. Otherwise it is the path
- * of a data directory, which is made if needed. Its node runs in this process and opens no port. All connections of the
- * process to that directory share the node. While another process has it open, the call fails with 55006.
+/* Opens a connection. If `location` is a URL such as ndb://user:password@host:6433/database, it connects to that server.
  *
- * `options` is NULL, or strings "name=value" followed by NULL. They are for a data directory only: database, and the
- * settings shards, cores, io, memory, temp_file_limit, checkpoint_log, backup_log, outbound_allow and consumer_runners. */
+ * Otherwise `location` is the path of a data directory, which is created if needed. The node then runs in this process and
+ * opens no port, and all of the process's connections to that directory share it. The call fails with 55006 while another
+ * process has the directory open.
+ *
+ * `options` is NULL or a NULL-terminated array of "name=value" strings. Options apply only to a data directory. The names
+ * are database, shards, cores, io, memory, temp_file_limit, checkpoint_log, backup_log, outbound_allow and
+ * consumer_runners. */
 int ndb_connect(const char *location, const char *const *options, ndb_connection **connection, ndb_error **error);
 
-/* Opens another session with the user, the database and the expected schema of `first`. */
+/* Opens another session with the same user and database as `first`. It also inherits the schema that was declared with
+ * ndb_expect_schema. */
 int ndb_connect_again(ndb_connection *first, ndb_connection **connection, ndb_error **error);
 
-/* Ends the session, and rolls its transaction back. Its results that have not ended fail with 08003, and must still be
- * freed. The last connection to a data directory stops the node. NULL and a closed connection are allowed. */
+/* Ends the session and rolls back its transaction. Unfinished results fail with 08003, and must still be freed. Closing
+ * the last connection to a data directory stops the node. `connection` may be NULL or already closed. */
 int ndb_close(ndb_connection *connection, ndb_error **error);
 
-/* Asks to stop the connection's current request, which then fails with 57014 unless it ends first. It does not wait.
- * Any thread may call it, but no signal handler. */
+/* Asks to cancel the connection's current request, and returns without waiting. The request fails with 57014 unless it
+ * ends first. This function may be called from any thread, but not from a signal handler. */
 void ndb_cancel(ndb_connection *connection);
 
 /* Creates a non-blocking file descriptor for event loops. It becomes readable when a result of the connection makes
- * progress: discard its bytes, and call ndb_result_wait with a timeout of 0. Each connection provides only one descriptor,
- * which the caller closes. */
+ * progress. When that happens, read and discard its bytes, and call ndb_result_wait with a timeout of 0.
+ *
+ * Each connection provides only one descriptor, and the caller must close it. */
 int ndb_descriptor(ndb_connection *connection, int *descriptor, ndb_error **error);
 
 /* ---- Requests ----
@@ -221,7 +226,7 @@ int ndb_put(
     ndb_result **result,
     ndb_error **error);
 
-/* Deletes rows by their primary key, all or none. ndb_result_count tells how many there were. */
+/* Atomically deletes rows by primary key. ndb_result_count returns the number of deleted rows. */
 int ndb_delete(
     ndb_connection *connection,
     const char *table,
@@ -252,31 +257,34 @@ int ndb_rollback(ndb_connection *connection, ndb_result **result, ndb_error **er
  * empty. */
 int ndb_ping(ndb_connection *connection, ndb_result **result, ndb_error **error);
 
-/* Declares the schema that the client expects, as written by ndb generate. Fails with 55N02, which names the column, if
- * the database does not match it. If a later schema change breaks the match, requests fail in the same way. */
+/* Declares the database schema that the client expects, in the form that `ndb generate` writes. If the database does not
+ * match, fails with 55N02 and names the column that differs. If a later schema change breaks the match, requests fail with
+ * the same error. */
 int ndb_expect_schema(ndb_connection *connection, const char *schema, ndb_result **result, ndb_error **error);
 
 /* ---- Results ----
  *
  * One thread at a time reads a result. The functions that read rows wait for them, and each row is read once.
  */
-/* Waits for NDB_UNTIL_ROWS or NDB_UNTIL_END, without a limit if `timeout_ms` is negative. Returns NDB_OK, NDB_TIMEOUT, or
- * NDB_ERROR if the request has failed. */
+/* Waits for rows (NDB_UNTIL_ROWS) or for the end of the request (NDB_UNTIL_END). A negative `timeout_ms` means no timeout.
+ * Returns NDB_OK, NDB_TIMEOUT, or NDB_ERROR if the request has failed. */
 int ndb_result_wait(ndb_result *result, int until, int timeout_ms, ndb_error **error);
 
 /* Moves to the next row. Returns NDB_OK, NDB_DONE or NDB_ERROR. */
 int ndb_result_next(ndb_result *result, ndb_error **error);
 
-/* A value of the current row in PostgreSQL's text form, valid until the next row is read. Columns count from 0. Returns
- * NULL for SQL's NULL, and if there is no such value. */
+/* Returns a value of the current row in PostgreSQL's text form. Columns count from 0. The string is valid until the next
+ * row is read. Returns NULL if the value is SQL NULL or does not exist. */
 const char *ndb_result_text(ndb_result *result, size_t column);
 
 /* Reads the next batch of rows as a JSON array of arrays, with values as in replies over HTTP. `rows` is valid until the
  * next call. Returns NDB_OK, NDB_DONE or NDB_ERROR. */
 int ndb_result_json(ndb_result *result, int flags, const char **rows, ndb_error **error);
 
-/* Waits for the columns, and gives the remaining rows as an Arrow stream. Types that Arrow lacks are text, and each
- * field's metadata has its SQL type. The caller releases the stream, which stays valid after ndb_result_free. */
+/* Waits until the result's columns are known, and returns the remaining rows as an Arrow stream. Types that Arrow lacks
+ * are returned as text, and each field's metadata names its SQL type.
+ *
+ * The caller must release the stream. It stays valid after ndb_result_free. */
 int ndb_result_arrow(ndb_result *result, struct ArrowArrayStream *stream, ndb_error **error);
 
 /* Returns the number of columns. It is 0 until a row has been read or a wait has succeeded. */
@@ -301,8 +309,8 @@ int64_t ndb_result_count(ndb_result *result);
 /* Cancels the request of this result, like ndb_cancel. It also ends a live query. */
 void ndb_result_cancel(ndb_result *result);
 
-/* Frees a result, and cancels its request if that is still running. So wait for a write to end before you free its result.
- * NULL is allowed. */
+/* Frees a result, and cancels its request if it is still running. To avoid cancelling a write, wait for it to end before
+ * you free its result. `result` may be NULL. */
 void ndb_result_free(ndb_result *result);
 
 #ifdef __cplusplus

@@ -57,8 +57,8 @@ pub struct State {
     is_read: bool,
 }
 
-/// A guard that ensures that a request's answer gets an outcome. If the guard is dropped before `finish` is called, the
-/// request fails with the error that the connection was closed.
+/// A guard that ensures that every request gets an outcome. If the guard is dropped before `finish` is called, the request
+/// fails with a "connection closed" error.
 pub struct Unfinished(pub Arc<Answer>);
 
 impl Unfinished {
@@ -94,7 +94,7 @@ impl Answer {
         self.notifier.notify();
     }
 
-    /// Whether the answer is still being read, which keeps its connection from taking another request.
+    /// Whether the answer is still being read. While it is, the connection cannot take another request.
     pub fn is_in_use(&self) -> bool {
         let state = self.state();
         !state.is_read && !state.is_abandoned
@@ -176,8 +176,8 @@ impl Answer {
         state.batches.len() >= BATCHES_MAX && state.until == Until::Rows
     }
 
-    /// Waits for rows or for the end of the request. Returns false on timeout. If the request has failed, returns its
-    /// error; with [`Until::Rows`], only after all its rows have been taken.
+    /// Waits for rows or for the end of the request. Returns false on timeout, and the request's error if it has failed.
+    /// With [`Until::Rows`], the error is returned only after all rows have been taken.
     pub fn wait(&self, until: Until, timeout: Option<Duration>) -> Result<bool> {
         Ok(self.ready(until, timeout)?.is_some())
     }
@@ -223,7 +223,7 @@ impl Answer {
     }
 }
 
-/// A socket that gets a byte whenever an answer has made progress.
+/// A socket to which a byte is written whenever a request makes progress, so that an event loop can wait on it.
 #[derive(Default)]
 pub struct Notifier(pub OnceLock<UnixStream>);
 

@@ -104,7 +104,7 @@ impl Connection {
         })
     }
 
-    /// Opens another session with the same user, database and expected schema.
+    /// Opens another session with the same user and database as this one, and the same declared schema expectations.
     pub fn open_again(&self) -> Result<Connection> {
         on_own_thread(|| {
             let lease = lock(&self.open).as_ref().map(|open| open.lease.duplicate());

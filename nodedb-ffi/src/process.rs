@@ -85,8 +85,8 @@ pub fn on_own_thread<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result
     })
 }
 
-/// A handle that keeps the runtime running, and the embedded node if there is one. Create and drop it inside
-/// [`on_own_thread`].
+/// A handle that keeps the library's async runtime alive, as well as the embedded node if there is one. Create and drop the
+/// handle inside [`on_own_thread`].
 pub struct Lease {
     pub runtime: Handle,
     node: Option<PathBuf>,
@@ -117,8 +117,8 @@ impl Lease {
         })
     }
 
-    /// Opens a data directory, or joins the node that already has it open. Returns the secret to log in with, and the
-    /// dialer that connects to the node.
+    /// Starts an embedded node on a data directory, or shares the node that this process already runs there. Returns the
+    /// login secret, and a dialer for connecting to the node.
     pub fn embed(
         &mut self,
         path: &Path,
@@ -181,7 +181,7 @@ impl Lease {
         Ok(lease)
     }
 
-    /// Stops the node if this was its last lease.
+    /// Releases this lease's hold on the embedded node. The node stops if no other lease holds it.
     pub fn release_node(&mut self) -> Result<()> {
         let Some(path) = self.node.take() else {
             return Ok(());

@@ -731,8 +731,8 @@ pub(crate) fn extra_rank(scan: &Scan, extra: &Extra) -> Result<Option<IndexRank>
     Ok(rank)
 }
 
-/// Converts an expression to the [`Call`] form in which it is offered to indexes. It must be a comparison, list, range or
-/// function over one column of the collection and constants.
+/// Converts an expression to a [`Call`], which indexes can be asked to evaluate. The expression must be a comparison, list,
+/// range or function call whose operands are one table column and constants.
 pub(crate) fn call_of(scan: &Scan, e: &Expr) -> Option<Call> {
     let argument = |e: &Expr| match e {
         Expr::Constant(value, _) => Some(Argument::Constant(value.clone())),
@@ -780,8 +780,8 @@ pub(crate) fn call_of(scan: &Scan, e: &Expr) -> Option<Call> {
     (columns == 1).then_some(Call { name, arguments })
 }
 
-/// Returns the sort keys by which the cores' streams are merged for `order`, or `None` if any order will do. Columns that
-/// the keys need are added to `output`.
+/// Returns the sort keys for merging the cores' result streams into `order`, or `None` if any order will do. Adds the
+/// columns that these keys need to `output`.
 pub(crate) fn merge_keys(
     order: &Order,
     output: &mut Vec<OutputColumn>,

@@ -14,8 +14,8 @@ use nodedb_types::{Failure, Result, SqlState};
 /// The size in bytes up to which a buffer does not count against the memory limit for large buffers.
 pub const UNCOUNTED_BYTES_MAX: usize = 256 << 10;
 
-/// A handle to a node's memory budget for large connection buffers. Buffers that are reserved through it count against the
-/// share of one claimant, such as a role.
+/// A handle to a node's memory budget for large connection buffers. Each handle charges its reservations to one claimant,
+/// such as a role, which has its own share of the budget.
 pub struct Buffers {
     used: Arc<ByteLedger>,
     claimant: Claimant,
@@ -101,8 +101,9 @@ impl Counted {
         }
     }
 
-    /// Creates a reservation for memory that has no size limit of its own, such as a decoded request. A lone large buffer
-    /// may normally exceed the budget. This one may do so only up to the maximum size of a message.
+    /// Creates a reservation for memory that has no size limit of its own, such as a decoded request. Normally, a buffer
+    /// may exceed the budget if it is the only large one. For this reservation, that exception applies only up to the
+    /// maximum size of a message.
     pub fn bounded(buffers: &Arc<Buffers>) -> Counted {
         Counted {
             alone_bytes_max: MESSAGE_BYTES_MAX,
@@ -110,8 +111,8 @@ impl Counted {
         }
     }
 
-    /// Divides the reservation's free allowance (the size that is not charged to the budget) by `count`. Use it for a
-    /// connection that holds `count` buffers at once.
+    /// Divides by `count` the size up to which this buffer is not charged to the memory budget. Use it for a connection
+    /// that holds `count` buffers at once.
     pub fn divide_uncounted(&mut self, count: usize) {
         self.uncounted_bytes_max = UNCOUNTED_BYTES_MAX / count;
     }

@@ -52,7 +52,7 @@ pub(super) fn verifier(authorities: &[u8], provider: Arc<CryptoProvider>) -> Res
         .map_err(|e| bad(&e))
 }
 
-/// The verifier that handshakes use. It can be replaced while the node runs.
+/// The client certificate verifier that TLS handshakes use. It can be replaced while the node runs.
 #[derive(Debug)]
 pub(super) struct Clients(RwLock<Verifier>);
 

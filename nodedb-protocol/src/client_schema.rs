@@ -228,7 +228,8 @@ impl ClientSchema {
         Ok(schema)
     }
 
-    /// Compares the client's schema with the catalog. Fails with 55N02 at the first difference that affects the client.
+    /// Compares the schema that a generated client expects with the catalog. Fails with 55N02 at the first difference that
+    /// affects the client.
     pub(crate) fn check(&self, session: &Session) -> Result<()> {
         let catalog = session.catalog();
         self.tables.iter().try_for_each(|t| t.check(&catalog))

@@ -18,8 +18,8 @@ use crate::shared::Listening;
 use crate::stream::Stream;
 use crate::{line, native, pgwire, resp};
 
-/// Serves a client that another node relays. `opening` counts the connection against the limits until that node has
-/// authenticated. If `evicted` completes before then, the connection is closed.
+/// Serves a client that another node relays to this one. `opening` counts the connection against the connection limits
+/// until the relaying node has authenticated. The connection is closed if `evicted` completes before that authentication.
 pub async fn serve(
     socket: TcpStream,
     worker: Rc<Worker>,

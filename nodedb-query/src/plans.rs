@@ -127,8 +127,8 @@ impl Prepared {
         self.parsed.text.len() * (TREE_BYTES_PER_TEXT_BYTE + 1) + self.bound_bytes()
     }
 
-    /// Estimates the bytes needed to keep this prepared statement. Unlike the plan cache's estimate, it gives long literals
-    /// little weight.
+    /// Estimates the memory in bytes that this prepared statement occupies. Long literals count for less here than in the
+    /// plan cache's estimate.
     pub fn kept_bytes(&self) -> usize {
         let text = &self.parsed.text;
         let syntax: usize = text.split('\'').step_by(2).map(str::len).sum();

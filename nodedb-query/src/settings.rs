@@ -298,7 +298,7 @@ impl Settings {
             .to_owned()
     }
 
-    /// Whether `self` and `other` are clones of each other that have not been changed since.
+    /// Whether `self` and `other` still share their storage: one is a clone of the other, and neither has changed since.
     pub fn is_shared_with(&self, other: &Settings) -> bool {
         Arc::ptr_eq(&self.own, &other.own) && Arc::ptr_eq(&self.values, &other.values)
     }
@@ -509,7 +509,7 @@ impl Settings {
         self.transaction = modes;
     }
 
-    /// The role as which the client has logged in, or the one that `SET SESSION AUTHORIZATION` has named.
+    /// Returns the session user: the role that the client logged in as, or the one set by `SET SESSION AUTHORIZATION`.
     pub fn session_user(&self) -> &str {
         self.values.get(SESSION_USER).map_or("", String::as_str)
     }

@@ -34,7 +34,7 @@ struct Running {
     _lock: File,
 }
 
-/// Reads the WAL positions up to which the last backup has copied a data directory.
+/// Reads the WAL positions that the last backup of this data directory reached.
 pub(crate) fn mark(data_dir: &Path) -> Result<Ends> {
     with_io(IoChoice::Threads, async |io| mark::read(io, data_dir).await)
 }

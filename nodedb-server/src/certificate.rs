@@ -19,7 +19,7 @@ use rcgen::{CertificateParams, DnType, KeyPair};
 use crate::config::Config;
 use crate::data_dir::{self, random_word};
 
-/// A certificate in use, and its files.
+/// The TLS certificate that the server is using, and the files that it was loaded from.
 pub(crate) struct Certificate {
     files: Files,
     pub(crate) tls: Tls,

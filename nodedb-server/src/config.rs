@@ -67,7 +67,7 @@ pub struct Config {
     pub memory: Option<u64>,
     /// The total size limit of statements' temporary files, in bytes. 0 forbids temporary files.
     pub temp_file_limit: Option<u64>,
-    /// The number of bytes that a core writes to its WAL before its shards are checkpointed.
+    /// The amount of WAL per core, in bytes, that triggers a checkpoint of the core's shards.
     pub checkpoint_log: Option<u64>,
     /// How long HTTP replies are kept to answer retries with the same `Idempotency-Key`.
     pub reply_retention: Duration,
@@ -91,14 +91,14 @@ pub struct Config {
     pub ignored: Vec<(String, Option<String>)>,
 }
 
-/// The export of OpenTelemetry traces.
+/// The settings for exporting OpenTelemetry traces.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct TraceConfig {
-    /// The collector's URL. `None`: nothing is traced.
+    /// The URL of the OpenTelemetry collector. `None` disables tracing.
     pub endpoint: Option<String>,
-    /// A file with headers for the collector.
+    /// A file with the headers to send to the OpenTelemetry collector.
     pub headers_file: Option<PathBuf>,
-    /// The share of new traces that is sampled. `None`: all.
+    /// The fraction of new traces that are sampled. `None` samples all of them.
     pub ratio: Option<f64>,
 }
 

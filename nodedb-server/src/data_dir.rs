@@ -34,7 +34,7 @@ pub struct Manifest {
     pub extents: u32,
     /// The database id, in hexadecimal. Every log contains it, so that a log of another database is never read.
     pub database: String,
-    /// Seed of the hash that spreads keys over shards. Hexadecimal.
+    /// The seed of the hash that spreads keys over shards, in hexadecimal.
     pub seed: String,
     /// Whether the directory was restored from a backup. Its background jobs are then held until they are resumed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -67,12 +67,12 @@ fn hexadecimal(text: &str) -> Result<u64> {
     })
 }
 
-/// An open data directory; the lock is held until it is dropped.
+/// An open data directory. The directory stays locked until this value is dropped.
 #[derive(Debug)]
 pub struct DataDir {
     pub path: PathBuf,
     pub manifest: Manifest,
-    /// The manifest as it is in its file.
+    /// The raw text of the `manifest` file.
     pub text: String,
     _lock: File,
 }
@@ -206,8 +206,8 @@ pub(crate) fn open_empty(path: &Path) -> Result<File> {
     lock(path)
 }
 
-/// Locks a data directory that no server has open, and returns its manifest and the lock. No server can open it while the
-/// lock is held.
+/// Locks the data directory of a stopped server, and returns its manifest and the lock. No server can open the directory
+/// while the lock is held.
 pub(crate) fn open_stopped(path: &Path) -> Result<(Manifest, File)> {
     let lock = take_lock(path)?;
     let file = path.join("manifest");

@@ -33,7 +33,7 @@ pub const EMBEDDED_SETTINGS: [&str; 9] = [
     "consumer_runners",
 ];
 
-/// A node without listeners. End it with [`EmbeddedNode::stop`].
+/// A node that runs inside another program and has no network listeners. Shut it down with [`EmbeddedNode::stop`].
 pub struct EmbeddedNode {
     planes: Planes,
     lock: File,

@@ -30,7 +30,7 @@ pub use nodedb_protocol::{client_schema, text_file};
 pub use nodedb_sql::statement::{STATEMENTS, Syntax};
 pub use sockets::Addresses;
 
-/// The tables of everything that SQL can call, for tests and tools.
+/// Re-exports the lists of built-in SQL functions and aggregates, for tests and tools.
 pub mod functions {
     pub use nodedb_expr::aggregate::ordered_set::ORDERED_SETS;
     pub use nodedb_expr::aggregate::{AGGREGATES, Aggregate, aggregates};

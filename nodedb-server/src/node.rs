@@ -33,8 +33,8 @@ enum Running {
 }
 
 impl Node {
-    /// Opens the data directory, creating it if needed, and starts serving. Returns once clients are accepted. In a
-    /// cluster, they may still have to wait for a leader.
+    /// Opens the data directory, creating it if needed, and starts serving. Returns once the node accepts connections. In a
+    /// cluster, clients may still have to wait for a leader.
     pub fn open(config: &Config) -> Result<Node> {
         Node::open_with(config, None)
     }

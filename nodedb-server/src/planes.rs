@@ -66,7 +66,8 @@ pub(crate) struct Planes {
     pub layout: Layout,
     /// The database files that a backup or a cluster snapshot copies.
     pub source: Source,
-    /// The Raft thread's ends of the ring buffers that connect it to the cores. `None` unless the node is in a cluster.
+    /// The Raft thread's side of the ring buffers between that thread and the cores. `None` unless the node is in a
+    /// cluster.
     pub raft_ends: Option<RaftEnds>,
     pub replica: Option<Arc<Replica>>,
     io: IoChoice,
@@ -575,7 +576,8 @@ pub(crate) fn check_listen(config: &Config, node: &nodedb_control::node::Node) -
     }
 }
 
-/// The first line of `--superuser-password-file`, if that is given.
+/// Reads the superuser's password from the first line of `--superuser-password-file`. Returns `None` if that option is not
+/// set.
 pub(crate) fn superuser_password(config: &Config) -> Result<Option<String>> {
     let Some(file) = &config.superuser_password else {
         return Ok(None);

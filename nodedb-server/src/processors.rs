@@ -52,7 +52,7 @@ impl Pinning {
         }
     }
 
-    /// The processor of a core; `None` if the cores are not pinned.
+    /// Returns the processor to which `core` is pinned, or `None` if the cores are not pinned.
     pub fn of_core(&self, core: u16) -> Option<usize> {
         let claim = self.0.get(usize::from(core));
         claim.map(|(processor, _)| *processor)

@@ -100,8 +100,8 @@ impl Sockets {
         })
     }
 
-    /// Accepts clients until the workers of `pool` stop. The sockets stay bound as long as `self` lives, so clients that
-    /// connect afterwards wait until this is called with another pool.
+    /// Accepts clients until the workers of `pool` stop. The sockets then stay bound as long as `self` lives. New clients
+    /// wait until this method is called again with another pool.
     pub fn serve(&self, pool: &Pool, node: &Arc<nodedb_control::node::Node>) -> Result<()> {
         accept(&self.pg, pool, node, pgwire::connection::serve)?;
         accept(&self.native, pool, node, native::serve)?;

@@ -56,8 +56,8 @@ fn records(of: RowType, rows: impl IntoIterator<Item = Vec<Value>>) -> Result<Ve
         .collect()
 }
 
-/// Runs a built-in function of change streams, topics or schedules. `reading` is the calling statement's command, which
-/// determines the snapshot that the statement reads.
+/// Runs a built-in function of change streams, topics or schedules. `reading` identifies the calling statement within its
+/// transaction, and supplies that statement's snapshot.
 pub(crate) async fn run_event_function(
     session: &mut Session,
     function: EventFunction,

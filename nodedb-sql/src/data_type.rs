@@ -53,7 +53,7 @@ fn cast(kind: CastKind, operand: Expr, data_type: DataType) -> Expr {
     }
 }
 
-/// `CAST(operand AS type)`.
+/// Parses `CAST(operand AS type)`.
 pub(crate) fn cast_call(parser: &mut Parser) -> Result<Expr, ParserError> {
     parser.eat("cast (");
     let operand = parser.parse_expr()?;

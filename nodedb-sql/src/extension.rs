@@ -150,7 +150,7 @@ pub fn explain_why(key: Expr, query: ast::Statement) -> ast::Statement {
     }
 }
 
-/// The key and the query of an `EXPLAIN WHY`.
+/// Returns the row key and the query of an `EXPLAIN WHY` statement, or `None` for any other statement.
 pub fn explained_row(statement: &ast::Statement) -> Option<(&Expr, &ast::Query)> {
     let ast::Statement::Explain {
         statement,
@@ -204,7 +204,7 @@ pub enum LockStrength {
     KeyShare,
 }
 
-/// The strength of a locking clause, and the tables after its `OF`.
+/// Returns the strength of a locking clause such as `FOR UPDATE`, and the tables in its `OF` list.
 pub fn row_lock(clause: &LockClause) -> (LockStrength, Vec<&Ident>) {
     let parts = clause.of.iter().flat_map(|name| &name.0);
     let mut tables = parts.filter_map(ObjectNamePart::as_ident).peekable();
@@ -248,7 +248,7 @@ impl Exclusion {
     }
 }
 
-/// Returns the name of the base window that `window` extends, and the `EXCLUDE` clause of `window`. Either may be absent.
+/// Returns the name of the window that `window` is based on, and the frame's `EXCLUDE` clause. Either may be absent.
 pub fn window_base(window: &WindowSpec) -> (Option<Ident>, Option<Exclusion>) {
     let name = window.window_name.as_ref();
     let tag = name.filter(|name| name.quote_style == Some(TAG_QUOTE));
@@ -288,13 +288,14 @@ impl Overriding {
         }
     }
 
-    /// Adds the clause to the columns of an `INSERT`.
+    /// Encodes this `OVERRIDING` clause in the column list of an `INSERT`, because sqlparser's tree has no field for it.
     pub fn add_to(self, columns: &mut Vec<ObjectName>) {
         columns.push(Tag::Overriding(self).ident().into());
     }
 }
 
-/// The columns of an `INSERT`, and its `OVERRIDING` clause.
+/// Splits the parsed column list of an `INSERT` into the actual columns and the `OVERRIDING` clause that is encoded in the
+/// list.
 pub fn insert_columns(list: &[ObjectName]) -> (&[ObjectName], Option<Overriding>) {
     let found = list.split_last().and_then(|(last, columns)| {
         let mut both = [Overriding::System, Overriding::User].into_iter();
@@ -394,7 +395,7 @@ pub fn slice_of(part: &ObjectNamePart) -> Option<[Option<&Expr>; 2]> {
     }))
 }
 
-/// Whether an assignment removes a field of a document.
+/// Whether the assigned `value` is the marker for `UNSET`, which removes a field from a document.
 pub fn is_unset(value: &Expr) -> bool {
     Tag::Unset.is_expr(value)
 }

@@ -66,7 +66,7 @@ pub(crate) trait Grammar: Sized {
 
     fn skip(&mut self);
 
-    /// A syntax error at the next token.
+    /// Fails with a syntax error at the next token. `expected` describes what should have come there.
     fn unexpected<T>(&self, expected: &str) -> ParseResult<T>;
 
     fn name(&mut self) -> ParseResult<Ident>;
@@ -79,7 +79,7 @@ pub(crate) trait Grammar: Sized {
         words.all(|(at, word)| is(self.ahead(at), word))
     }
 
-    /// Consumes a phrase if it comes next.
+    /// Consumes the space-separated words of `phrase` if they come next, and returns whether they did.
     fn eat(&mut self, phrase: &str) -> bool {
         let is_next = self.sees(phrase);
         if is_next {
@@ -118,7 +118,7 @@ pub(crate) trait Grammar: Sized {
         *self.ahead(0) == Token::EOF
     }
 
-    /// A name that may have a schema.
+    /// Parses a name that may be qualified with a schema.
     fn qualified_name(&mut self) -> ParseResult<ObjectName> {
         let mut parts = vec![self.name()?];
         while self.eat(".") {
@@ -127,7 +127,7 @@ pub(crate) trait Grammar: Sized {
         Ok(parts.into())
     }
 
-    /// `name ON table`.
+    /// Parses `name ON table`.
     fn name_on_table(&mut self) -> ParseResult<(Ident, ObjectName)> {
         let name = self.name()?;
         self.need("on")?;
@@ -169,7 +169,7 @@ pub(crate) trait Grammar: Sized {
         self.choose(&[("cascade", true), ("restrict", false)]) == Some(true)
     }
 
-    /// One or more items with commas between them.
+    /// Parses one or more comma-separated items, calling `item` for each.
     fn list<T>(
         &mut self,
         mut item: impl FnMut(&mut Self) -> ParseResult<T>,
@@ -191,12 +191,12 @@ pub(crate) trait Grammar: Sized {
         Ok(inner)
     }
 
-    /// `(name, …)`.
+    /// Parses a list of names in parentheses: `(name, …)`.
     fn names(&mut self) -> ParseResult<Vec<Ident>> {
         self.in_parentheses(|parser| parser.list(Self::name))
     }
 
-    /// `(name, …)` or nothing.
+    /// Parses an optional list of names in parentheses. Returns an empty list if there is none.
     fn optional_names(&mut self) -> ParseResult<Vec<Ident>> {
         match self.sees("(") {
             true => self.names(),
@@ -239,6 +239,6 @@ impl Grammar for Parser<'_> {
     }
 }
 
-/// The words that stand in for `ONLY`, which sqlparser cannot parse. A pass over the tokens puts them after the table name
-/// before parsing.
+/// The keywords that replace `ONLY` before parsing, because sqlparser cannot parse `ONLY`. A token rewrite puts them after
+/// the table name.
 pub(crate) const ONLY: &str = "WITH ORDINALITY";

@@ -29,7 +29,7 @@ pub fn ident(name: &str) -> Ident {
     }
 }
 
-/// The name of an object, folded like [`lowered`].  Fails with 42601 if it is empty.
+/// Returns an object's name, case-folded as by [`lowered`]. Fails with 42601 if the name is empty.
 pub fn fold(ident: &Ident) -> Result<String> {
     let name = lowered(ident);
     if name.is_empty() {

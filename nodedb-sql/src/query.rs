@@ -48,7 +48,7 @@ pub fn of_body(body: ast::SetExpr) -> Box<ast::Query> {
     })
 }
 
-/// A row of `VALUES`.
+/// Wraps expressions in parentheses, to form one row of a `VALUES` list.
 pub(crate) fn parenthesized(content: Vec<Expr>) -> ast::Parens<Vec<Expr>> {
     ast::Parens {
         opening_token: AttachedToken::empty(),

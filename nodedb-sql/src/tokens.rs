@@ -278,8 +278,8 @@ impl<'a> LineStarts<'a> {
         }
     }
 
-    /// Returns the byte offset of a location. Successive calls must not go back to an earlier line, which holds if
-    /// statements are read in order.
+    /// Returns the byte offset of a location. A call must not ask for an earlier line than the previous call did. Reading
+    /// the statements in order satisfies this.
     pub(crate) fn byte(&mut self, at: Location) -> usize {
         while self.line < at.line {
             match self.text[self.start..].find('\n') {

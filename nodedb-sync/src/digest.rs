@@ -22,8 +22,8 @@ fn hash(seed: u64, text: &str) -> u64 {
     (hash ^ hash >> 31) & NUMBER_MAX
 }
 
-/// Returns the hash bucket of a row's key, given as its [`key_text`]. If `buckets` is 0, because the replica sent no
-/// digests, a single bucket is assumed.
+/// Returns the hash bucket of a row. `key` is the row's [`key_text`]. A bucket count of 0 means that the replica sent no
+/// digests, and is treated as 1.
 pub fn bucket(key: &str, buckets: usize) -> usize {
     (hash(0, key) % buckets.max(1) as u64) as usize
 }

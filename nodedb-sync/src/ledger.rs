@@ -13,8 +13,8 @@ const TEXT_BYTES_MAX: usize = 512;
 pub struct Ledger {
     /// The number of the last change that was merged or refused.
     pub applied: u64,
-    /// The errors for the replica's transactions that the server refused. They are kept until the replica confirms them,
-    /// because a reply may be lost.
+    /// The errors of the replica's transactions that the server refused. A reply may be lost, so each error is kept until
+    /// the replica confirms that it has arrived.
     pub refused: Vec<Refusal>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<Held>,
@@ -52,7 +52,7 @@ impl Ledger {
         Vec::from_iter(new.chunk_by(|a, b| a.transaction() == b.transaction()))
     }
 
-    /// The number of parts that the server has stored of an incomplete transaction, or 0 if there is none.
+    /// Returns how many parts of an incomplete transaction the server has stored, or 0 if there is no such transaction.
     pub fn parts(&self) -> u32 {
         self.held.map_or(0, |held| held.parts)
     }

@@ -50,8 +50,8 @@ pub const PULL_TABLES_MAX: usize = 64;
 pub const PULL_WAIT_MS_MAX: u32 = 60_000;
 /// The maximum number of hash buckets, and so of digests, for one table in a pull.
 pub const BUCKETS_MAX: usize = 4096;
-/// The maximum time by which a change's timestamp may be ahead of the server's clock, in microseconds. It limits how long a
-/// change from a fast clock can win all conflicts.
+/// The maximum time in microseconds by which a change's timestamp may be ahead of the server's clock. It limits how long a
+/// change from a replica with a fast clock can win all conflicts.
 pub const CLOCK_AHEAD_US_MAX: u64 = 300_000_000;
 /// The maximum length of a replica's id, in bytes.
 pub const REPLICA_ID_BYTES_MAX: usize = 64;

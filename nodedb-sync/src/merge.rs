@@ -57,7 +57,7 @@ pub struct Stamps {
 pub enum Outcome {
     /// There is no conflict: the writer had seen the stored value, so the new value replaces it.
     Replaces,
-    /// The change wins a conflict. The stamp is that of the concurrent write whose value is overwritten.
+    /// The change wins a conflict. Holds the author and time of the concurrent write that it overwrites.
     Wins(Stamp),
     Loses,
 }
@@ -137,7 +137,8 @@ impl Stamps {
         (self.created, self.is_deleted, self.writes) = (self.version, false, Vec::new());
     }
 
-    /// Stores the hashes of the pushed values in [`Stamp::pushed`] of the row's last write.
+    /// Records the hashes of the field values that a replica pushed. They go into [`Stamp::pushed`] of the row's last
+    /// write.
     pub fn set_pushed(&mut self, hashes: Vec<(Field, u64)>) {
         if let Some((_, stamp)) = self
             .writes

@@ -106,15 +106,15 @@ impl Change {
 #[serde(deny_unknown_fields)]
 pub struct PushRequest {
     pub replica: String,
-    /// The highest change number up to which the replica knows all outcomes. The server can discard its refusals up to this
-    /// number.
+    /// The replica knows the outcome of all its changes up to this change number. The server can therefore discard the
+    /// errors that it has kept for them.
     #[serde(default)]
     pub confirmed: u64,
     /// Whether all values, including those of JSON columns, are strings in PostgreSQL's text format.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub text: bool,
-    /// Set if this push continues an incomplete transaction: the number of the last change that the server holds, from
-    /// [`PushReply::held`].
+    /// If this push continues an incomplete transaction, the number of the last change that the server has already stored.
+    /// The value comes from [`PushReply::held`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<u64>,
     pub changes: Vec<Change>,
@@ -170,10 +170,10 @@ pub struct Refusal {
 pub struct PushReply {
     /// The change number up to which the server has merged or refused all of the replica's changes.
     pub applied: u64,
-    /// All refusals that the replica has not confirmed.
+    /// The errors of all refused transactions whose outcome the replica has not yet confirmed.
     pub refused: Vec<Refusal>,
-    /// The number of the last change that the server has stored of an incomplete transaction, if any. These changes have
-    /// not been applied yet.
+    /// If the server has stored part of an incomplete transaction, the number of the last stored change. The stored changes
+    /// have not been applied yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<u64>,
     /// The server's current time, in microseconds.
@@ -219,14 +219,14 @@ pub struct PullRequest {
     /// The id of this request, which the reply repeats.
     #[serde(default)]
     pub request: u64,
-    /// The value of `applied` in the last reply that the replica received. If the server has processed more of the
-    /// replica's changes since, it has something new to report.
+    /// The `applied` change number from the last reply that the replica received. If the server's number is now higher, the
+    /// server has news for the replica.
     #[serde(default)]
     pub applied: u64,
     /// How long the server waits for changes before it replies, in milliseconds.
     #[serde(default)]
     pub wait_ms: u32,
-    /// The `position` of the last reply. It is sent instead of the digests, and can be used once.
+    /// The `position` from the previous pull reply. The replica can send it once, in place of the digests of its rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<String>,
     /// Asks for values as strings in PostgreSQL's text format.
@@ -286,8 +286,8 @@ pub struct Row {
     pub key: Object,
     /// The row's column values, including the key columns.
     pub values: Object,
-    /// The row's version. It increases with each write, and is at least the timestamp of every write. It is 0 if the row
-    /// has not been written since sync was enabled.
+    /// The row's version. It increases with each write, and is never less than the timestamp of any write to the row. It is
+    /// 0 if the row has not been written since sync was enabled.
     pub version: u64,
     pub hash: u64,
 }
@@ -368,15 +368,15 @@ pub(crate) fn size(value: &Value) -> usize {
     }
 }
 
-/// Collects the items using `extend`. Using `collect` for a B-tree would pull in sorting code for each item type, and
-/// enlarge the WebAssembly module.
+/// Collects the items with `extend` instead of `collect`. For a B-tree, `collect` would add sorting code for each item type
+/// to the WebAssembly module.
 pub(crate) fn gathered<C: Default + Extend<T>, T>(items: impl IntoIterator<Item = T>) -> C {
     let mut all = C::default();
     all.extend(items);
     all
 }
 
-/// The JSON of a message or a record.
+/// Serializes a sync message or record as JSON.
 pub fn to_json(message: &impl Serialize) -> String {
     serde_json::to_string(message).expect("all maps have strings as keys")
 }

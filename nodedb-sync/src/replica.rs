@@ -26,7 +26,7 @@ use crate::{
 /// The version of the records.
 const FORMAT: u32 = 1;
 
-/// A write to one row, in the form in which the application passes it to the replica.
+/// An insert, update or delete of one row, as the application submits it to the replica.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Edit {
@@ -49,8 +49,8 @@ pub struct Write {
     pub trigger: Option<Trigger>,
 }
 
-/// A change that was rolled back because its transaction was refused. The number in `refusal` is that of this change, not
-/// that of the transaction.
+/// A local change that was rolled back because its transaction was refused. `refusal.number` holds the sequence number of
+/// this change, rather than of the transaction's last change.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Refused {
     pub change: Change,
@@ -60,7 +60,8 @@ pub struct Refused {
 /// The work that a replica leaves to its host application, such as storing records and refreshing changed rows.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Effects {
-    /// The records to store, as name and contents, in this order. `None` as contents deletes the record.
+    /// The replica's state records that the application must persist, in order. Each is a name and its contents. Contents
+    /// of `None` mean that the record must be deleted.
     pub records: Vec<(String, Option<String>)>,
     /// The rows whose visible contents may have changed, each as a table name and a key.
     pub changed: Vec<(String, Object)>,
@@ -204,7 +205,7 @@ impl Replica {
         &self.head.id
     }
 
-    /// Returns and clears the effects that have accumulated since the last call.
+    /// Returns the work that is waiting for the host application, such as records to store, and clears it from the replica.
     pub fn take_effects(&mut self) -> Effects {
         let changed = std::mem::take(&mut self.changed).into_iter();
         Effects {
@@ -244,7 +245,7 @@ impl Replica {
         }
     }
 
-    /// Discards the copy of a table. Its unsent changes are still pushed.
+    /// Ends the subscription for a table and discards its local copy. Unsent changes to the table are still pushed.
     pub fn unsubscribe(&mut self, name: &str) {
         let Some(table) = self.tables.remove(name) else {
             return;
@@ -526,8 +527,8 @@ impl Replica {
         Some(change)
     }
 
-    /// Builds the next push from the oldest unacknowledged changes. It skips changes that the server already holds for an
-    /// unfinished transaction. `None` if there is nothing to send.
+    /// Builds the next push request from the oldest unacknowledged changes. If a transaction spans several pushes, the part
+    /// that the server already holds is skipped. `None` if there is nothing to send.
     pub fn push_request(&self) -> Option<PushRequest> {
         let from = |number: u64| self.pending.range(number + 1..).map(|(_, change)| change);
         let oldest = from(self.head.acknowledged).next()?;
@@ -570,9 +571,11 @@ impl Replica {
         }
     }
 
-    /// Rolls back changes that the server would skip because another copy of this replica has pushed (W4). `applied` is the
-    /// number of the last change that the server has processed. If no pending change has that number, the unacknowledged
-    /// changes below it are rolled back.
+    /// Detects that another copy of this replica has pushed, and rolls back the local changes that the server would
+    /// therefore skip (W4).
+    ///
+    /// `applied` is the number of the last change that the server has processed. If no pending change has that number, the
+    /// unacknowledged changes with lower numbers are rolled back.
     pub fn refuse_overtaken(&mut self, applied: u64) {
         if applied <= self.head.acknowledged || self.pending.contains_key(&applied) {
             return;

@@ -26,14 +26,15 @@ pub fn cases(full: u32) -> u32 {
     by_level(full.div_ceil(8), full)
 }
 
-/// Returns the core counts with which a slow test is run, once for each count.
+/// Returns the numbers of cores that a slow test should use at the current test level. The test runs once for each number.
 pub fn core_counts() -> Vec<u16> {
     by_level(vec![2], vec![1, 2, 4])
 }
 
-/// Returns the folder of another project's test suite, `suites/{name}` in the folder that `NODEDB_TEST_DATA` names.
+/// Returns the folder of another project's test suite: `$NODEDB_TEST_DATA/suites/{name}`.
 ///
-/// If it is missing, this records a skip that names `source`, the public place of the files, and returns `None`.
+/// If the folder is missing, records the test as skipped and returns `None`. The skip message names `source` as the place
+/// to get the files.
 pub fn suite(name: &str, source: &str) -> Option<PathBuf> {
     let path = format!("suites/{name}");
     let folder = std::env::var_os("NODEDB_TEST_DATA")
@@ -46,10 +47,10 @@ pub fn suite(name: &str, source: &str) -> Option<PathBuf> {
     folder
 }
 
-/// Reports that a test did not run because something is missing on this machine.
+/// Records that the test `name` was skipped because something is missing on this machine.
 ///
-/// `.ci/run` collects the names in the file `NODEDB_TEST_SKIPS`, and fails for a name that is not
-/// in `.ci/skips`. Missing test data is recorded by [`suite`].
+/// `.ci/run` collects the skipped names in the file `NODEDB_TEST_SKIPS`, and fails if one is not listed in `.ci/skips`. For
+/// missing test data, use [`suite`].
 pub fn skip(name: &str, reason: &str) {
     // The test harness would capture `eprintln!` and discard it.
     let _ = writeln!(std::io::stderr(), "skipped: {name}: {reason}");

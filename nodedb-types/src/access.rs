@@ -216,7 +216,7 @@ pub enum Part {
     Whole,
     /// A column, identified by its position.
     Column(usize),
-    /// A change stream of the collection.
+    /// One change stream of the collection, as the target of a grant.
     Stream(StreamId),
 }
 
@@ -325,8 +325,8 @@ impl Access {
         })
     }
 
-    /// Returns the privileges on `part` that `who` may grant to others. A grant option on the whole object counts for each
-    /// part.
+    /// Returns the privileges that `who` may grant to others on `part` of the object. A grant option on the whole object
+    /// also applies to every part.
     pub fn passable(&self, kind: ObjectKind, part: Part, who: &Authority) -> Privileges {
         if self.is_owned_by(who) {
             return kind.all();
@@ -493,13 +493,13 @@ pub struct Policy {
     pub check: Option<Condition>,
 }
 
-/// The condition of a row policy. It is stored so that it means the same in every session, even after columns are added to
-/// other tables.
+/// The `USING` or `WITH CHECK` condition of a row policy. Its meaning does not depend on the session, and does not change
+/// when columns are added to other tables.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Condition {
     /// The condition as SQL. Relations outside `public` are qualified with their schema.
     pub text: String,
-    /// The relations that the condition's subqueries read, each with the number of columns that it had when the condition
+    /// The relations that the condition's subqueries read. Each is paired with its column count at the time the condition
     /// was defined.
     pub reads: Vec<(RelationName, usize)>,
 }

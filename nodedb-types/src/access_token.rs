@@ -11,9 +11,9 @@ use sha2::{Digest, Sha256};
 use crate::RoleId;
 use crate::scram::is_same;
 
-/// The beginning of every token.
+/// The prefix with which every access token begins.
 pub const PREFIX: &str = "ndbt_";
-/// The user name that marks the password in a connection URL as an access token.
+/// The special user name for a login by access token. In a connection URL with this user, the password is the token.
 pub const USER: &str = "token";
 /// The number of random bytes in a token.
 pub const SECRET_BYTES: usize = 32;

@@ -51,7 +51,7 @@ pub use read::{bytes, text, value_at};
 /// The key under which an Arrow field's metadata stores the name of its SQL type.
 pub const TYPE_KEY: &str = "nodedb.type";
 
-/// The Arrow type of an open numeric, which is a `numeric` without a fixed precision and scale.
+/// The Arrow type for a `numeric` that has no fixed precision and scale (an "open" numeric).
 pub const OPEN_NUMERIC: Arrow = Arrow::LargeBinary;
 const NANOS_PER_MICRO: i64 = 1000;
 

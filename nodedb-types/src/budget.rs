@@ -28,7 +28,8 @@ const ALLOCATED_BYTES_PER_UNIT: isize = 256;
 /// Memory that a scope may hold without a review.
 const UNREVIEWED_BYTES: usize = 1 << 20;
 
-/// The work and memory that a running computation (a [`scope`]) requests from its [`Governor`] in order to continue.
+/// A request from a running computation (a [`scope`]) to its [`Governor`]. It states how much work and memory the
+/// computation needs in order to continue.
 #[derive(Clone, Copy, Debug)]
 pub struct Demand {
     /// Whether the computation runs as an [`attempt`], which may be abandoned and repeated on another thread.
@@ -104,8 +105,8 @@ pub fn scope<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     run(Mode::Scope, work).unwrap_or_else(|| Err(Failure::internal("a scope was given up")))
 }
 
-/// Runs `work`, but abandons it and returns `None` if it takes too much time or memory. The caller then repeats it on a
-/// thread that other sessions do not wait for, so `work` must be safe to repeat.
+/// Runs `work`, but abandons it and returns `None` if it takes too much time or memory. The caller then reruns it on a
+/// separate thread, where it does not block other sessions. So `work` must be safe to repeat.
 pub fn attempt<T>(work: impl FnOnce() -> Result<T>) -> Option<Result<T>> {
     run(Mode::Attempt, work)
 }
@@ -198,12 +199,12 @@ pub fn spend(units: usize) {
     }
 }
 
-/// Charges the work of one upcoming pass over `bytes` bytes to the current scope.
+/// Charges the current scope for the work of scanning `bytes` bytes once. Call it before the scan.
 pub fn scan(bytes: usize) {
     spend(1 + bytes / BYTES_PER_UNIT);
 }
 
-/// Charges `bytes` that are about to be allocated.
+/// Checks an upcoming allocation of `bytes` bytes against the memory limit of the current scope.
 pub fn reserve(bytes: usize) {
     let granted = STATE.with(|state| state.granted.get());
     if held().saturating_add(bytes) > granted.unwrap_or(UNREVIEWED_BYTES) {
@@ -212,7 +213,8 @@ pub fn reserve(bytes: usize) {
     tick();
 }
 
-/// Bytes that the current scope has allocated and not freed. Zero without the counting allocator.
+/// Returns the number of bytes that the current scope has allocated and not freed. Always zero unless the global allocator
+/// counts allocations.
 pub fn held() -> usize {
     STATE.with(|state| match state.mode.get() {
         Mode::Scope | Mode::Attempt => state.held.get().max(0).unsigned_abs(),
@@ -227,8 +229,8 @@ pub fn fail(failure: Failure) {
     }
 }
 
-/// Must be called before a side effect that can be neither repeated nor undone. It abandons a running [`attempt`] before
-/// the effect happens.
+/// Call this before a side effect that can be neither repeated nor undone. If the code runs inside an [`attempt`], the
+/// attempt is abandoned here, before the effect happens.
 pub fn before_effect() {
     if STATE.with(|state| state.mode.get()) == Mode::Attempt {
         interrupt(None);

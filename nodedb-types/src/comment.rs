@@ -11,7 +11,7 @@ pub enum Described {
     Column(usize),
     /// A check constraint or a foreign key.
     Constraint(String),
-    /// The constraint of a primary key, or of a unique index.
+    /// A primary key or unique constraint, as opposed to the index behind it.
     Key,
     /// The index behind a primary key.
     KeyIndex,

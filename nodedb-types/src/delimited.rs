@@ -48,7 +48,7 @@ impl Dialect {
         }
     }
 
-    /// The text format: tabs, and `\N` for NULL.
+    /// Returns the dialect of `COPY`'s text format: fields are separated by tabs, and `\N` stands for NULL.
     pub fn text() -> Dialect {
         Dialect {
             delimiter: b'\t',

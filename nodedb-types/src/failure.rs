@@ -6,7 +6,7 @@ use crate::limits::CONTEXT_BYTES_MAX;
 use crate::name::RelationName;
 use crate::sqlstate::SqlState;
 
-/// The hint of every 55N01 error, which refuses a data directory or a backup of another format version.
+/// The hint text of error 55N01. That error is raised when a data directory or a backup has a different format version.
 pub const OTHER_FORMAT_HINT: &str =
     "Dump the database with the release that wrote it, and load the dump with this one.";
 
@@ -78,7 +78,7 @@ impl Failure {
         failure
     }
 
-    /// Rebuilds an error from the SQLSTATE and the message that a client received.
+    /// Reconstructs an error on the client side, from the SQLSTATE and the message that were received.
     pub fn received(sqlstate: &str, message: impl Into<String>) -> Failure {
         match SqlState::from_code(sqlstate) {
             Some(code) => Failure::new(code, message),
@@ -132,7 +132,7 @@ impl Failure {
         self
     }
 
-    /// Appends a line to the context, up to [`CONTEXT_BYTES_MAX`].
+    /// Appends a line to the error's context. The context is limited to [`CONTEXT_BYTES_MAX`].
     #[must_use]
     pub fn with_context(mut self, line: impl AsRef<str>) -> Failure {
         let (context, line) = (self.0.context.get_or_insert_default(), line.as_ref());

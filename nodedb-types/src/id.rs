@@ -49,7 +49,7 @@ id!(/// A transaction. Drawn from the commit clock, so none returns after a rest
     TxnId(u64));
 
 impl CollectionId {
-    /// Ids below this belong to system collections with compiled-in schemas.
+    /// The lowest id of a user's collection. Lower ids belong to system collections, whose schemas are compiled in.
     pub const FIRST_USER: CollectionId = CollectionId(1024);
 
     /// Whether this is a system collection of the catalog. System collections emit no write events.
@@ -85,7 +85,8 @@ impl NamespaceId {
     pub const MADE_MAX: u32 = 1 << 18;
     /// The schema `public`.
     pub const PUBLIC: NamespaceId = NamespaceId(0);
-    /// A pseudo schema id. The catalog stores the database's own row under it, next to the rows that describe schemas.
+    /// A reserved id that refers to no schema. The catalog uses it as the key of the database's own row, in the system
+    /// table that lists the schemas.
     pub const DATABASE: NamespaceId = NamespaceId(u32::MAX);
 }
 
@@ -100,7 +101,7 @@ impl ShardId {
 }
 
 impl ActorId {
-    /// The server itself.
+    /// The actor id that stands for the server itself.
     pub const SYSTEM: ActorId = ActorId(0);
     /// The low bits are the role. The high bits count the async triggers that have led to the write.
     const ROLE_BITS: u32 = 27;
@@ -121,7 +122,8 @@ impl ActorId {
 }
 
 impl CommitTs {
-    /// The earliest time at which this timestamp can have been assigned, in milliseconds since the Unix epoch.
+    /// Returns the earliest wall-clock time at which this commit timestamp can have been assigned, in milliseconds since
+    /// the Unix epoch.
     pub fn unix_ms(self) -> u64 {
         self.0 >> 16
     }
@@ -132,7 +134,8 @@ impl CommitTs {
         (self.unix_ms() * 1000 + (((self.0 & 0xffff) * 1000) >> 16)) as i64
     }
 
-    /// Returns the lowest commit timestamp within a given microsecond since the Unix epoch. Times before the epoch give 0.
+    /// Converts microseconds since the Unix epoch to the lowest commit timestamp in that microsecond. Times before the
+    /// epoch give 0.
     pub fn at_unix_us(unix_us: i64) -> CommitTs {
         let us = unix_us.clamp(0, (i64::MAX >> 16) * 1000) as u64;
         CommitTs(((us / 1000) << 16) + ((us % 1000) << 16).div_ceil(1000))

@@ -5,23 +5,24 @@ pub const SHARDS_MIN: u16 = 4;
 /// The maximum number of shards. Each step of a schema change writes a record per shard, which must stay cheap.
 pub const SHARDS_MAX: u16 = 256;
 
-/// The maximum size of a row that is stored in one piece, in bytes. The row and its before image fit one WAL frame. The
-/// longest values of a larger row are stored out of line.
+/// The maximum size in bytes of a row that is stored entirely inline. It lets the row and its before image fit in one WAL
+/// frame. If a row is larger, its longest values are stored out of line.
 pub const ROW_BYTES_MAX: usize = 480 << 10;
-/// The space in bytes that the current version of a system-versioned row must leave free below [`ROW_BYTES_MAX`]. When an
-/// update or delete ends the version, it grows by a role name and by any columns that were added meanwhile.
+/// The headroom in bytes that the current version of a system-versioned row must leave below [`ROW_BYTES_MAX`]. The version
+/// grows when an update or delete ends it: it gains a role name and any columns that were added since it was written.
 pub const VERSION_END_BYTES: usize = 1 << 10;
 /// The maximum size of a stored value, in bytes. A statement that reads or writes a value holds a few copies of it in
 /// memory.
 pub const VALUE_BYTES_MAX: usize = 64 << 20;
 /// The maximum size of a row including its out-of-line values, in bytes.
 pub const LARGE_ROW_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + ROW_BYTES_MAX;
-/// The maximum total size in bytes of the large rows, with their before images, that one transaction logs on one core. The
-/// limit exists because the transaction's outcome record lists every WAL frame of these rows. In a bulk load it applies to
-/// each chunk separately.
+/// The maximum bytes of large rows (rows with out-of-line values) that one transaction may log on one core, including
+/// before images. In a bulk load, the limit applies to each chunk.
+///
+/// The limit is needed because the transaction's outcome record lists every WAL frame of these rows.
 pub const LARGE_COMMIT_BYTES_MAX: u64 = 2 << 30;
-/// How long the read of an out-of-line value waits for memory headroom in addition to the value's size, in milliseconds.
-/// Earlier values may still occupy memory while they are sent to the client.
+/// How long, in milliseconds, the read of an out-of-line value waits for spare memory beyond what the value itself needs.
+/// The wait helps because earlier values may still occupy memory while they are sent to the client.
 pub const LARGE_READ_SPARE_WAIT_MS: u64 = 2_000;
 /// How long the read of an out-of-line value waits for enough memory to hold the value, in milliseconds. Then it fails
 /// with 53200.
@@ -43,8 +44,8 @@ pub const REPLICA_UNAPPLIED_BYTES_MAX: usize = 8 << 20;
 pub const WAL_SEGMENT_BYTES_MAX: u32 = 4 << 20;
 /// The maximum size in bytes of one chunk of uncommitted (staged) rows that is sent to a core.
 pub const STAGE_CHUNK_BYTES_MAX: usize = 1 << 20;
-/// The size in bytes up to which a `COPY` buffers its rows before it writes any. A smaller `COPY` is written all at once:
-/// in one turn of one core, or by staging all its rows together.
+/// The size in bytes above which a `COPY` starts writing its rows while it is still reading input. A smaller `COPY` is
+/// buffered and written all at once, either in one turn of one core or as one set of uncommitted (staged) rows.
 pub const LOAD_BYTES_MIN: usize = 512 << 10;
 /// The size in bytes of the chunks in which a core logs the rows of a bulk load. Applying a chunk takes about 20 ms, during
 /// which other commits wait.
@@ -54,13 +55,13 @@ pub const LOAD_CHUNKS_MAX: usize = 16 << 10;
 /// The maximum size in bytes of the time-series points that are buffered for one table, so that duplicates are merged
 /// before they are written. A typical request fits.
 pub const MERGED_POINTS_BYTES_MAX: usize = 8 << 20;
-/// How long the deletion of expired rows waits for a lock, in milliseconds. The wait delays the cleanup of other rows and
-/// tables.
+/// How long the deletion of expired rows waits for a lock, in milliseconds. It is short because waiting delays the cleanup
+/// of other rows and tables.
 pub const RETENTION_LOCK_WAIT_MS: u64 = 50;
 /// The number of failed deletions of expired rows after which the retention job moves on to the next table.
 pub const RETENTION_FAILURES_MAX: u32 = 32;
-/// The maximum number of locked, expired rows that one expiry pass over a key-value table skips. Their keys are held in
-/// memory.
+/// The maximum number of expired rows that one expiry pass over a key-value table skips because they are locked. The keys
+/// of skipped rows are held in memory.
 pub const EXPIRY_SKIPPED_MAX: usize = 16 << 10;
 /// The maximum memory for one statement's new rows and buffered replies, in bytes.
 pub const STATEMENT_BYTES_MAX: usize = 256 << 20;
@@ -97,8 +98,9 @@ pub const LEXEME_POSITIONS_MAX: usize = 256;
 pub const TSQUERY_DEPTH_MAX: usize = 4096;
 /// The maximum depth of a `jsonpath` tree, which is read recursively. Each step of the path is one level.
 pub const JSONPATH_DEPTH_MAX: usize = 1024;
-/// The maximum size of a value from which a `gin` index extracts keys in one turn. It counts lexemes for a `tsvector`, and
-/// bytes for a text, a document or an array. A row with a larger value is a candidate in every search.
+/// The maximum number of lexemes in a `tsvector` from which a `gin` index extracts keys in one turn. A row with a larger
+/// value is treated as a possible match in every search. [`INVERTED_BYTES_MAX`] is the matching limit for text, documents
+/// and arrays.
 pub const INVERTED_LEXEMES_MAX: usize = 2048;
 pub const INVERTED_BYTES_MAX: usize = 8 << 10;
 /// The maximum number of keys that one condition looks up in a `gin` index. Further keys are checked against the row
@@ -106,16 +108,16 @@ pub const INVERTED_BYTES_MAX: usize = 8 << 10;
 pub const INVERTED_LOOKUPS_MAX: usize = 128;
 /// The maximum number of columns in a collection, as in PostgreSQL.
 pub const COLUMNS_MAX: usize = 1600;
-/// The maximum number of entries in a select list, as in PostgreSQL. With `*`, each level of subqueries can double their
-/// number.
+/// The maximum number of entries in a select list, as in PostgreSQL. Without a limit, nested subqueries that use `*` could
+/// double the number at each level.
 pub const SELECT_LIST_MAX: usize = 1664;
 /// The maximum nesting depth of rows and arrays in a value. Values are read recursively, and each level doubles the quotes
 /// in the text form.
 pub const ROW_DEPTH_MAX: usize = 16;
 /// The maximum number of labels of an enum. All labels must fit one catalog row.
 pub const ENUM_LABELS_MAX: usize = 4096;
-/// The type registry removes unused row type and enum definitions each time this many bytes of new ones were registered.
-/// Unused definitions take up to about twice this much.
+/// The cleanup interval of the type registry, in bytes of newly registered definitions. Each cleanup removes the unused
+/// definitions of row types and enums. Unused definitions occupy at most about twice this size.
 pub const TYPE_SWEEP_BYTES: usize = 2 << 20;
 /// The maximum length of a name in bytes, as in PostgreSQL.
 pub const NAME_BYTES_MAX: usize = 63;
@@ -127,10 +129,13 @@ pub const ACCESS_TOKENS_MAX: usize = 100;
 pub const STATEMENT_TEXT_BYTES_MAX: usize = 16 << 20;
 /// Deepest nesting of parentheses and the like in a statement.
 pub const STATEMENT_DEPTH_MAX: usize = 256;
-/// The maximum number of operators in one chain within a statement. Planning a longer chain would recurse too deeply.
+/// The maximum length of a chain of operators in a statement, such as `a + b + c`. Planning a longer chain would recurse
+/// too deeply.
 pub const STATEMENT_TERMS_MAX: usize = 10_000;
-/// The maximum number of expressions that binding a statement may produce, in addition to one for each byte of its text.
-/// Views and some constructs duplicate their parts, and nested duplication grows exponentially.
+/// Limits how much a statement may expand during binding. The binder may produce this many expressions, plus one for each
+/// byte of the statement's text.
+///
+/// Views and some constructs duplicate subexpressions, so nesting them can cause exponential growth.
 pub const STATEMENT_EXPANSION_MAX: usize = 250_000;
 /// The maximum number of grouping sets in one query, as in PostgreSQL.
 pub const GROUPING_SETS_MAX: usize = 4096;
@@ -179,14 +184,14 @@ pub const REPLY_MEMORY_BYTES_MIN: usize = 64 << 20;
 pub const EVENT_RING: usize = 4096;
 /// The maximum number of logged-in connections over all protocols. The same limit applies to sessions.
 pub const CONNECTIONS_MAX: usize = 10_000;
-/// The maximum number of connections that have not logged in yet. At the limit, a new connection evicts the oldest one of
-/// the client address with the most such connections.
+/// The maximum number of connections that have not logged in yet. At the limit, a new connection evicts another one. The
+/// victim is the oldest from the client address that has the most of these connections.
 pub const OPENINGS_MAX: usize = 1024;
-/// The number of connections without a login that even a node with little memory allows. It is enough for a client pool to
-/// open all its connections at once.
+/// The lower bound of the limit on connections that have not logged in yet. Even a node with little memory allows this
+/// many, so that a client pool can open all its connections at once.
 pub const OPENINGS_MIN: usize = 128;
-/// The memory that a connection may hold before its login, in bytes. Together, such connections may use as much as the
-/// node's statement memory.
+/// The memory in bytes that one connection may hold before it logs in. The total for all such connections is limited to the
+/// size of the node's statement memory.
 pub const OPENING_BYTES: usize = 2 * HTTP_HEAD_BYTES_MAX;
 /// The maximum size of the request line and headers of an HTTP request, in bytes. They are read before the login. A larger
 /// request gets the status 431.
@@ -195,10 +200,10 @@ pub const HTTP_HEAD_BYTES_MAX: usize = 64 << 10;
 pub const DESCRIPTOR_RESERVE_MAX: usize = 8 * SHARDS_MAX as usize;
 /// The maximum number of concurrent password checks for clients that send their password. Further logins wait.
 pub const PASSWORD_CHECKS_MAX: usize = 4;
-/// One part in this many of each shared resource is reserved for superusers.
+/// The divisor that sets the superusers' reserve: `1 / SUPERUSER_SHARE` of each shared resource is reserved for them.
 pub const SUPERUSER_SHARE: usize = 16;
-/// The fair-share factor for shared resources: a role may hold at most this many times as much as remains free. With the
-/// superusers' reserve taken out, a single role can get three quarters of the capacity.
+/// The fair-share factor for shared resources. A role's usage may be at most this factor times the amount that is still
+/// free. After the superusers' reserve is deducted, this lets a single role use three quarters of the capacity.
 pub const SHARE_OF_FREE_MAX: usize = 4;
 /// Limits the memory for the catalog definitions of all non-superuser roles. The limit is the node's statement memory
 /// divided by this number.
@@ -206,19 +211,20 @@ pub const CATALOG_SHARE_OF_NODE: usize = 2;
 /// The fixed memory charged for each catalog definition, in bytes, in addition to its stored row. It covers map entries and
 /// state on the cores.
 pub const DEFINITION_BYTES_MIN: usize = 2 << 10;
-/// The factor by which a definition's stored size is multiplied when its memory is charged. The decoded form is larger, and
-/// older snapshots hold older versions.
+/// The multiplier that converts the stored size of a catalog definition to the memory charged for it. It allows for the
+/// larger decoded form, and for older versions that catalog snapshots still hold.
 pub const DEFINITION_COPIES: usize = 2;
 /// The maximum stored size of the definition of a table, an index or another object, in bytes. It leaves headroom in the
 /// catalog row, because a definition can grow when it is restored from a dump: default names are spelled out, and ids
 /// change.
 pub const DEFINITION_BYTES_MAX: usize = ROW_BYTES_MAX - (16 << 10);
-/// The maximum length of `search_path`, in bytes. Its names take much more memory once they are parsed, and each plan keeps
-/// its path.
+/// The maximum length of `search_path`, in bytes. The parsed schema names take much more memory than the text, and each
+/// plan keeps its own search path.
 pub const SEARCH_PATH_BYTES_MAX: usize = 16 << 10;
 /// The maximum number of open transactions that span several HTTP requests. Each holds a session whose client may be gone.
 pub const HTTP_TRANSACTIONS_MAX: usize = 1000;
-/// The maximum size of a reply that is stored for a retry of its idempotent HTTP request, in bytes. It must fit a row.
+/// The maximum size in bytes of an HTTP reply that is saved so that a retry of the idempotent request can return it. The
+/// reply must fit in one row.
 pub const REPLY_BYTES_MAX: usize = 256 << 10;
 /// The maximum length of the `Idempotency-Key` of an HTTP request, in bytes.
 pub const REPLY_KEY_BYTES_MAX: usize = 255;
@@ -231,9 +237,10 @@ pub const KEPT_SHARE_OF_NODE: usize = 2;
 /// Limits the memory that one session keeps between statements, so that a few sessions cannot use up the shared pool. The
 /// limit is the node's statement memory divided by this number.
 pub const KEPT_SHARE_OF_SESSION: usize = 8;
-/// Limits the caching of prepared statements' trees. Sessions and the node each have a limit on memory kept between
-/// statements; trees are cached only while usage is below those limits divided by this number. The rest is for state that
-/// cannot be rebuilt: statement texts, portals, cursor rows and savepoints.
+/// Limits the memory for caching the trees of prepared statements. A tree is cached only while the memory kept between
+/// statements stays below its limit divided by this number, both for the session and for the node.
+///
+/// The rest is reserved for state that cannot be rebuilt: statement texts, portals, cursor rows and savepoints.
 pub const KEPT_SHARE_OF_TREES: usize = 2;
 /// The maximum bytes of padded `CHAR(n)` values in one batch of a result, unless a single row has more.
 pub const PADDED_BATCH_BYTES_MAX: usize = 1 << 20;
@@ -259,7 +266,8 @@ pub const NOTIFY_TRANSACTION_BYTES_MAX: usize = 32 << 20;
 pub const NOTIFY_QUEUE_BYTES_MAX: usize = 4 * NOTIFY_TRANSACTION_BYTES_MAX;
 /// The maximum number of channels that one session listens to. More fail with 54000.
 pub const LISTEN_CHANNELS_MAX: usize = 10_000;
-/// The maximum number of executor threads that can wait for their clients without counting as running queries.
+/// The maximum number of queries that are paused because their clients are not reading results. A paused query keeps its
+/// executor thread, but does not count as running.
 pub const PAUSED_QUERIES_MAX: usize = 8 * CURSORS_PER_SESSION_MAX;
 
 /// The maximum depth of nested routine calls in a session. Each level takes a part of the worker's stack. A deeper call
@@ -270,10 +278,10 @@ pub const ROUTINE_DEPTH_MAX: usize = 512;
 /// reports how many.
 pub const NOTICE_BYTES_MAX: usize = 1 << 20;
 
-/// The maximum length of an error's context, in bytes. Lines for the outer routines beyond it are left out.
+/// The maximum length of an error's context, in bytes. Once it is reached, the lines for outer routine calls are omitted.
 pub const CONTEXT_BYTES_MAX: usize = 16 << 10;
-/// The maximum number of query threads that wait for a routine call. They do not count as running, because the routine may
-/// need a thread itself. A further call fails with 53000.
+/// The maximum number of query threads that may be waiting for a called routine to return. A call beyond the limit fails
+/// with 53000. Waiting threads do not count as running, because the routine may need a thread of its own.
 pub const CALLING_QUERIES_MAX: usize = 2048;
 
 /// The maximum number of parameters of a routine, as in PostgreSQL.
@@ -289,8 +297,8 @@ pub const STACK_BYTES: usize = 256 << 20;
 /// The CPU time in nanoseconds after which a worker or a core offloads a computation to another thread. It equals the
 /// maximum length of a core's turn.
 pub const ATTEMPT_NS_MAX: u64 = TURN_MAX_US * 1000;
-/// An uninterruptible step of more than this many work units is offloaded to another thread before it begins. This is about
-/// one pass over a megabyte.
+/// The largest uninterruptible step, in units of work, that a computation may run without being offloaded. A larger step is
+/// moved to another thread before it begins. The limit equals about one pass over a megabyte.
 pub const ATTEMPT_UNITS_MAX: usize = 1 << 16;
 /// The maximum CPU time of a computation that cannot be offloaded, in nanoseconds. Other sessions wait for it.
 pub const INLINE_NS_MAX: u64 = 500_000_000;
@@ -313,16 +321,16 @@ pub const TURN_MAX_US: u64 = 2_000;
 pub const BLOCK_IDS: u32 = 65_536;
 /// The number of consecutive row ids in one id range of a collection. Each range belongs to one shard.
 pub const IDS_PER_RANGE: u32 = BLOCK_IDS;
-/// The number of row ids in a chunk. One array holds the locations of a chunk's rows, and an index likewise keeps their
-/// values in one array.
+/// The number of row ids in one chunk of a per-row lookup table. The store keeps row locations in one array per chunk, and
+/// an index does the same with its values.
 pub const CHUNK_IDS: u32 = 1_024;
 
 /// The maximum number of levels below the root in a fetch of related rows. Each level becomes two levels of subqueries.
 pub const FETCH_DEPTH_MAX: u32 = 8;
 /// The maximum number of relations in one fetch of related rows. Each adds a scan and a join to the plan.
 pub const FETCH_RELATIONS_MAX: usize = 64;
-/// The maximum number of rows that a fetch of related rows may ask for through its limits. A higher budget in the request
-/// does not raise it, because the rows are held in memory.
+/// The maximum number of rows that a fetch of related rows may request, as computed from its row limits. The request's own
+/// budget cannot raise this maximum, because the rows are held in memory.
 pub const FETCH_ROWS_MAX: u64 = 1_000_000;
 
 /// The maximum number of rows over which a core evaluates an expression in one step.
@@ -334,17 +342,17 @@ pub const STATEMENT_RETRIES_MAX: u32 = 10;
 pub const SCHEMA_CHANGE_ATTEMPTS_MAX: u32 = 1000;
 /// The maximum bytes of old row versions that a core keeps for MVCC snapshots. Beyond it the oldest statement fails.
 pub const HISTORY_BYTES_MAX: usize = 256 << 20;
-/// The capacity of the node's list of tables that are set aside as unusable, with one entry per table and shard. If a table
-/// does not fit the list, only the affected shard refuses access to it.
+/// The capacity of the node's list of unusable (set-aside) tables. Each pair of a table and a shard takes one entry. If the
+/// list is full, access to a further unusable table is refused only by the affected shard.
 pub const SET_ASIDE_LISTED_MAX: usize = 4096;
 /// The minimum size of a core's buffer pool for rows and key pages, in bytes. The pool must hold several times as many
 /// pages as the running statements need at one moment.
 pub const BUFFER_POOL_BYTES_MIN: usize = 16 << 20;
-/// The memory set aside for process overhead that no account is charged with, in bytes: the program, stacks, caches, and
-/// what the allocator keeps.
+/// The memory in bytes that is reserved for process overhead: the program, stacks, caches, and memory that the allocator
+/// retains. This overhead is not charged to any memory account.
 pub const PROCESS_BYTES: usize = 64 << 20;
-/// The memory set aside for each core's overhead that no account is charged with, in bytes: buffers for the WAL,
-/// checkpoints and reads.
+/// The memory in bytes that is reserved on each core for WAL, checkpoint and read buffers. These buffers are not charged to
+/// any memory account.
 pub const CORE_BUFFER_BYTES: usize = 16 << 20;
 /// The minimum memory that a core allows for indexes, in bytes.
 pub const INDEX_BYTES_MIN: usize = 4 << 20;
@@ -357,8 +365,8 @@ pub const TOPIC_MESSAGE_BYTES_MAX: usize = ROW_BYTES_MAX - 1024;
 pub const GROUP_BATCH_ROWS: u64 = 100;
 /// The size in bytes at which a consumer group's batch ends, even if its `LIMIT` has not been reached.
 pub const GROUP_BATCH_BYTES: usize = 8 << 20;
-/// The maximum number of schedules that one role may own, and separately of consumer groups. Each keeps state in memory.
-/// Creating more fails with 54000.
+/// The maximum number of schedules that one role may own. The same limit applies separately to consumer groups. Both keep
+/// state in memory. Creating more fails with 54000.
 pub const OWNED_CONSUMERS_MAX: usize = 1024;
 /// The maximum number of scheduled jobs that run at a time. Each takes a session. Other runs wait, and may be missed.
 pub const SCHEDULE_RUNS_MAX: usize = 32;
@@ -375,8 +383,8 @@ pub const SCHEDULE_GRACE_SECONDS: i64 = 60;
 pub const STREAM_TABLES_MAX: usize = 32;
 /// The default amount of WAL that is retained for a change stream, in bytes. Only a superuser may choose more.
 pub const STREAM_RETENTION_BYTES: u64 = 1 << 30;
-/// The maximum number of `truncate` and `reset` events that a change stream keeps. For each, the catalog holds an old table
-/// definition in memory. The stream discards everything before the oldest one that it keeps.
+/// The maximum number of `truncate` and `reset` events that a change stream keeps. Each one keeps an old table definition
+/// in memory. At the limit, the stream discards all history before the oldest of these events that it still keeps.
 pub const STREAM_TABLE_EVENTS_MAX: usize = 1024;
 /// The maximum total number of columns in the old table definitions that one change stream keeps. It bounds their memory at
 /// a few megabytes.
@@ -387,13 +395,14 @@ pub const STREAM_READERS_MAX: usize = 1024;
 /// The maximum number of change stream readers that read from the WAL at a time. Each holds a page of it. The others wait
 /// for their turn.
 pub const STREAM_LOG_READERS_MAX: usize = 64;
-/// How long a change stream reader whose client has stalled may keep other readers waiting for the WAL, in milliseconds.
-/// Events that it has read but not sent are read again later.
+/// The time in milliseconds for which a change stream reader with a stalled client may block other readers from reading the
+/// WAL. After that, the events that it has read but not sent must be read again.
 pub const STREAM_LOG_STALL_MS_MAX: u64 = 500;
-/// The size of the pages in which the rows of a change stream are prepared for a reader, in stored bytes.
+/// The size of one page of change stream rows that is prepared for a reader. It is measured in bytes of the rows' stored
+/// form.
 pub const STREAM_PAGE_BYTES: usize = 64 << 10;
-/// The size of the pages in which the rows of a change stream are read from the WAL, in stored bytes. Each page reads whole
-/// WAL blocks, so small pages would read the same blocks repeatedly.
+/// The amount of change stream rows that is read from the WAL as one page, in bytes of their stored form. The WAL is read
+/// in whole blocks, so smaller pages would read the same blocks repeatedly.
 pub const STREAM_LOG_PAGE_BYTES: usize = 512 << 10;
 /// The size of the in-memory window of recent change events, in stored bytes. Readers get these events without reading the
 /// WAL.
@@ -403,8 +412,8 @@ pub const STREAM_WINDOW_BYTES: usize = 2 << 20;
 pub const STREAM_PENDING_BYTES_MAX: usize = 4 << 20;
 /// The maximum rate at which change streams read the WAL, in bytes per second. They share the disk with writers.
 pub const STREAM_LOG_BYTES_PER_SECOND: u64 = 128 << 20;
-/// The maximum number of table feeds over all background consumers; a consumer has one feed for each table that it reads.
-/// It holds a page of events for each feed, and one batch.
+/// The maximum total number of feeds of all background consumers. A feed delivers the events of one table to one consumer.
+/// Each consumer holds in memory one page of events per feed, plus one batch.
 pub const CONSUMER_FEEDS_MAX: usize = 512;
 /// The number of events that a consumer applies in one transaction.
 pub const CONSUMER_BATCH_EVENTS: usize = 1024;
@@ -413,7 +422,8 @@ pub const CONSUMER_BATCH_BYTES: usize = 512 << 10;
 /// The maximum bytes of WAL that are retained for a lagging consumer, further limited to a quarter of the free space.
 /// Beyond it the consumer stops.
 pub const CONSUMER_LOG_BYTES_MAX: u64 = 16 << 30;
-/// The WAL growth in bytes after which a consumer saves its position even though it has received no events.
+/// The number of bytes by which the WAL must grow before an idle consumer saves its position, even though it has received
+/// no events.
 pub const CONSUMER_SAVE_BYTES: u64 = 32 << 20;
 /// The pause in milliseconds before a consumer retries after its first failure. The pause doubles with each further
 /// failure.
@@ -424,13 +434,15 @@ pub const CONSUMER_BACKOFF_MS_MAX: u64 = 30_000;
 pub const CONSUMER_CALL_MS_MAX: u64 = 60_000;
 /// How long a consumer waits for a lock. Then it releases its own locks, and tries again later.
 pub const CONSUMER_LOCK_WAIT_MS: u64 = 5_000;
-/// The number of failed attempts after which the event of an async trigger becomes a dead letter.
+/// The number of times that an async trigger may fail on one event. After that, the event becomes a dead letter.
 pub const ASYNC_TRIGGER_ATTEMPTS: u32 = 5;
-/// The time in milliseconds after which an async trigger commits its batch of events, so that it holds no lock for long.
+/// How long an async trigger works on a batch of events before it commits, in milliseconds. This keeps it from holding
+/// locks for long.
 pub const ASYNC_TRIGGER_BATCH_MS: u64 = 50;
 /// The longest chain of async triggers in which each one is fired by a write of the one before.
 pub const ASYNC_TRIGGER_DEPTH_MAX: u8 = 16;
-/// The maximum number of dead letters of one consumer. At the limit, the consumer keeps retrying the failing event.
+/// The maximum number of dead letters (events set aside after repeated failures) of one consumer. At the limit, the
+/// consumer keeps retrying a failing event instead of setting it aside.
 pub const DEAD_LETTERS_MAX: u32 = 10_000;
 /// The maximum number of dead letters that one statement lists.
 pub const DEAD_LETTERS_SHOWN_MAX: u64 = 1_000;
@@ -443,7 +455,7 @@ pub const WEBHOOKS_MAX: usize = 128;
 pub const WEBHOOK_RETRY_AFTER_SECONDS_MAX: u64 = 3_600;
 /// The maximum length of a text that is sent to an embedding model, in bytes. A longer text fails with 54000.
 pub const EMBEDDING_TEXT_BYTES_MAX: usize = 1 << 20;
-/// The size in bytes at which no further texts are added to a request to an embedding model.
+/// The target size in bytes of one request to an embedding model. Once a request reaches it, no more texts are added.
 pub const EMBEDDING_REQUEST_BYTES: usize = 512 << 10;
 /// The maximum total number of vector elements that one request to an embedding model asks for. It bounds the size of the
 /// response.
@@ -486,8 +498,8 @@ pub const PLAN_CACHE_ENTRIES: usize = 1024;
 pub const PLAN_CACHE_SEEN_MAX: usize = 8 * PLAN_CACHE_ENTRIES;
 /// The approximate memory limit for all statements in a plan cache, in bytes.
 pub const PLAN_CACHE_BYTES: usize = 64 << 20;
-/// The maximum size of one statement in the plan cache, in bytes. So a large one-off `INSERT … VALUES` does not evict other
-/// plans.
+/// The maximum size of one statement in the plan cache, in bytes. The limit keeps a large one-off `INSERT … VALUES` from
+/// evicting other plans.
 pub const PLAN_CACHE_ENTRY_BYTES_MAX: usize = 4 << 20;
 
 const _: () = assert!(STREAM_LOG_READERS_MAX < STREAM_READERS_MAX);
@@ -528,14 +540,16 @@ pub const STATEMENT_STATISTICS_MAX: usize = 5000;
 /// ignored.
 pub const STATEMENT_STATISTICS_TEXT_BYTES_MAX: usize = 8 << 10;
 
-/// How long tombstones and conflicts of a synced table are kept by default: longer than most devices stay offline.
+/// The default retention period for the tombstones and conflicts of a synced table, in seconds. It is longer than most
+/// devices stay offline.
 pub const SYNC_RETENTION_SECONDS: u64 = 30 * 86_400;
 
-/// The maximum number of changed keys of one table that a sync pull looks up. With more, it reads the whole subscription.
+/// The maximum number of changed keys per table that a sync pull looks up individually. If more keys have changed, the pull
+/// reads all rows of the subscription.
 pub const SYNC_KEYS_MAX: usize = 1024;
 
-/// The maximum memory for the log of recently written keys that sync pulls use, in bytes. A pull whose keys are no longer
-/// all in the log reads the whole subscription.
+/// The maximum memory in bytes for the log of recently written keys, from which a sync pull learns what has changed. If the
+/// log has dropped keys that a pull needs, the pull reads all rows of the subscription.
 pub const SYNC_LOG_BYTES_MAX: usize = 8 << 20;
 
 /// Limits the memory for the saved positions of sync pulls. The limit is the node's statement memory divided by this
@@ -552,8 +566,9 @@ pub const SYNC_REFRESH_MS: u64 = 300_000;
 /// The maximum size of the reply to a subscription's pull, in bytes. A larger reply stops the subscription with an error.
 pub const SYNC_REPLY_BYTES_MAX: usize = 1 << 30;
 
-/// How long a sync subscription waits for a lock that a writer of its tables holds, in milliseconds. The wait is short so
-/// that the subscription backs off before deadlock detection could abort a client's transaction.
+/// The lock timeout of a sync subscription, in milliseconds. It applies when another writer holds a lock in the
+/// subscription's tables. It is short so that the subscription backs off before deadlock detection could abort a client's
+/// transaction.
 pub const SYNC_LOCK_WAIT_MS: u64 = 50;
 
 /// The maximum number of databases on a node. Each background job visits all of them every second.

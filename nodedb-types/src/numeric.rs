@@ -30,10 +30,12 @@ use crate::sqlstate::SqlState;
 
 pub(crate) use digits::Digits;
 
-/// The maximum number of digits, before and after the point together, of a narrow numeric: one that is held in an `i128`.
+/// The maximum total number of digits of a numeric that is held in an `i128` (a "narrow" numeric). Digits before and after
+/// the decimal point both count.
 pub const DIGITS_MAX: u8 = 38;
 
-/// NaN in a `Decimal128` array. It is greater than all values of 38 digits, so Arrow compares it as SQL does.
+/// The value that represents NaN in an Arrow `Decimal128` array. It is greater than every 38-digit value, so Arrow sorts
+/// NaN last, as SQL does.
 pub const DECIMAL_NAN: i128 = i128::MAX;
 
 const POW10: [i128; 39] = {
@@ -103,7 +105,7 @@ impl<'a> NumericRef<'a> {
         }))
     }
 
-    /// Appends the stored bytes.
+    /// Appends the numeric in its stored form to `out`.
     #[inline]
     pub fn write(self, out: &mut Vec<u8>) {
         match self.0 {
@@ -146,7 +148,7 @@ impl Numeric {
     pub const INFINITY: Numeric = Numeric(Form::Infinity);
     pub const NEGATIVE_INFINITY: Numeric = Numeric(Form::NegativeInfinity);
 
-    /// `unscaled / 10^scale`.
+    /// Creates the numeric with the value `unscaled / 10^scale`.
     #[inline]
     pub fn new(unscaled: i128, scale: u8) -> Result<Numeric> {
         match scale <= DIGITS_MAX && is_narrow(unscaled) {
@@ -168,7 +170,7 @@ impl Numeric {
         }
     }
 
-    /// `unscaled / 10^scale`.
+    /// Converts an Arrow `Decimal256` element to the numeric `unscaled / 10^scale`.
     pub fn from_decimal256(unscaled: i256, scale: i8) -> Result<Numeric> {
         match (unscaled.to_i128(), u8::try_from(scale)) {
             (Some(unscaled), Ok(scale)) => Numeric::new(unscaled, scale),

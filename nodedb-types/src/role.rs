@@ -101,7 +101,8 @@ pub struct DefaultGrant {
 }
 
 impl Role {
-    /// Whether the role's new objects of this kind lack the privileges that `PUBLIC` gets by default.
+    /// Whether this role has revoked the default `PUBLIC` privileges for the objects of this kind that it creates in
+    /// `database`.
     pub fn withholds(&self, database: DatabaseId, kind: ObjectKind) -> bool {
         self.defaults_in(database)
             .any(|grant| grant.kind == kind && grant.what.is_empty())

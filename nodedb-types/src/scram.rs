@@ -32,7 +32,7 @@ fn keyed(key: &[u8]) -> Hmac<Sha256> {
     Hmac::new_from_slice(key).expect("HMAC takes keys of any length")
 }
 
-/// HMAC-SHA-256.
+/// Computes the HMAC-SHA-256 of `message` with `key`.
 pub fn authenticated(key: &[u8], message: &[u8]) -> Key {
     keyed(key)
         .chain_update(message)
@@ -91,8 +91,8 @@ impl Verifier {
         }
     }
 
-    /// Creates a dummy verifier that matches no password. The same `seed` always gives the same verifier, so a client
-    /// cannot use it to find out whether a user exists.
+    /// Creates a dummy verifier that matches no password, for a login as an unknown user. The same `seed` always gives the
+    /// same verifier, so repeated logins do not reveal whether the user exists.
     pub fn of_nobody(seed: &[u8]) -> Verifier {
         let of = |what: &[u8]| authenticated(seed, what);
         Verifier {
@@ -259,8 +259,8 @@ impl Proof {
         format!("n,,{}", self.first)
     }
 
-    /// Answers the server's challenge. Returns the message to send, and the final message that the server must reply with
-    /// to prove that it knows the password.
+    /// Answers the server's SCRAM challenge. Returns the client's next message and the expected server reply. That reply
+    /// proves that the server knows the password.
     pub fn answer(&self, challenge: &str) -> Result<(String, String)> {
         let mut fields = challenge.split(',');
         let nonce = attribute(&mut fields, "r")?;

@@ -13,7 +13,7 @@ use crate::{CollectionId, DataType, Failure, RelationName, Result, SequenceId, S
 pub struct Sequence {
     pub id: SequenceId,
     pub name: RelationName,
-    /// An integer type; it bounds `min` and `max`.
+    /// The sequence's integer type. `min` and `max` must lie within its range.
     pub data_type: DataType,
     pub start: i64,
     pub increment: i64,
@@ -25,7 +25,7 @@ pub struct Sequence {
     pub owner: Option<Owner>,
     /// The id of the stored row that holds the sequence's current value. `ALTER SEQUENCE … RESTART` assigns a new id.
     pub values: u32,
-    /// The first value that the sequence returns, used while it has no stored position.
+    /// The first value that the sequence returns. It applies only until the sequence has stored a current value.
     pub first: i64,
     pub comments: Comments,
     pub access: Access,
@@ -44,7 +44,7 @@ pub struct Owner {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Position {
     pub last_value: i64,
-    /// Whether `last_value` was returned by a call; if not, it is the next value.
+    /// Whether a call has already returned `last_value`. If not, the next call returns `last_value` itself.
     pub is_called: bool,
 }
 
@@ -81,9 +81,10 @@ impl Sequence {
         }
     }
 
-    /// Computes the sequence's position after up to `calls` more values. Returns that position and the number of values
-    /// taken, which is at least one. It stops early at the sequence's bound instead of wrapping around. `None` if the
-    /// sequence is exhausted.
+    /// Computes where the sequence would be after taking up to `calls` more values. Returns the new position and the number
+    /// of values taken, which is at least one. `None` if the sequence is exhausted.
+    ///
+    /// It stops early at the sequence's bound instead of wrapping around.
     pub fn ahead(&self, position: Position, calls: u64) -> Option<(Position, u64)> {
         let first = self.next(position).ok()?;
         let bound = if self.increment > 0 {

@@ -15,8 +15,8 @@ pub fn lower_thresholds() {
     ARE_LOW.store(true, Ordering::Relaxed);
 }
 
-/// Returns the input size at which the server switches to another code path: `usual`, or `low` in a debug build after
-/// [`lower_thresholds`].
+/// Selects the value of a size threshold at which the server switches to another code path. Returns `usual`, unless this is
+/// a debug build and [`lower_thresholds`] was called; then it returns `low`.
 #[inline]
 pub fn threshold<T>(usual: T, low: T) -> T {
     match cfg!(debug_assertions) && ARE_LOW.load(Ordering::Relaxed) {

@@ -24,7 +24,7 @@ use crate::datatype::LogicalValue;
 use crate::datetime::Interval;
 use crate::numeric::Numeric;
 
-/// One cell. Dates count days and timestamps microseconds since 1970-01-01.
+/// A single SQL value. Dates are held as days since 1970-01-01, and timestamps as microseconds since then.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Value {
     Null,
@@ -91,7 +91,7 @@ impl Value {
         })
     }
 
-    /// The name of [`Value::data_type_hint`], for messages.
+    /// Returns the name of the value's inferred type ([`Value::data_type_hint`]), for error messages.
     pub fn type_name(&self) -> std::borrow::Cow<'static, str> {
         let of = self.data_type_hint();
         of.map_or("unknown".into(), |of| of.plain_name())

@@ -55,8 +55,8 @@ impl Schedule {
         self.timing.next(last.unwrap_or(self.since).max(self.since))
     }
 
-    /// Applies the schedule's policy for missed runs once the due time `next` has passed. Returns the due time to handle at
-    /// `now`, and whether to run the statement for that time.
+    /// Applies the schedule's policy for missed runs. `next` is the next due time, which has already passed at `now`.
+    /// Returns the due time to handle, and whether to run the statement for it.
     pub fn choose(&self, next: i64, now: i64) -> (i64, bool) {
         if self.missed == Missed::All {
             return (next, true);

@@ -27,7 +27,7 @@ const ROW_OVERHEAD: usize = 96;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueryId(pub u64);
 
-/// The number of a watch within the node.
+/// The id of a watch (a live query's subscription to one table). It is unique within the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WatchId(pub u64);
 

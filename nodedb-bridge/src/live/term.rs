@@ -16,7 +16,8 @@ use crate::op::text::analyze::Analyzer;
 /// A longer value is not analyzed on the event plane, bytes. Its row counts as being everywhere in the dimension.
 const VALUE_BYTES_MAX: usize = 256 << 10;
 
-/// A disjunction of terms. A row satisfies the clause if it satisfies at least one term.
+/// A part of a live query's filter, made of terms that are joined by OR. A row satisfies the clause if it satisfies at
+/// least one term.
 pub type Clause = Vec<Term>;
 
 /// A property of a row by which the event plane indexes the conditions of live queries, such as the hash of a column.
@@ -48,10 +49,10 @@ pub enum Region {
 /// The values that a row has in a [`Dimension`]. They are matched against the conditions of live queries.
 #[derive(Debug, PartialEq)]
 pub enum Position {
-    /// The row's points in the dimension. The list is empty if the row has no position.
+    /// The row's values in this dimension, such as the hashes of its words. The list is empty if the row has no such value.
     Points(Vec<u128>),
     Area([f64; 4]),
-    /// The row may be in any region.
+    /// The row's values in this dimension could not be determined, so the row may match any condition.
     Unknown,
 }
 
@@ -123,7 +124,8 @@ impl Term {
 }
 
 impl Dimension {
-    /// Computes the position of an encoded row in this dimension.
+    /// Computes the values that an encoded row has in this dimension. They are matched against the conditions of live
+    /// queries.
     pub fn locate(&self, row: &[u8]) -> Position {
         let position = RowView::new(row).ok().and_then(|row| self.position(&row));
         position.unwrap_or(Position::Unknown)

@@ -10,7 +10,8 @@ use nodedb_types::ShardId;
 pub struct Hints {
     /// A cache for the evaluated row set, if other queries of the statement need the same set.
     pub shared: Option<SharedSet>,
-    /// The receiver discards rows without a score, and those with a text score of 0.
+    /// Whether the receiver needs only rows that have a score. If so, it discards rows without a score and rows with a text
+    /// score of 0.
     pub is_scored_only: bool,
 }
 

@@ -27,8 +27,8 @@ use keys::{Maker, Tag};
 /// Most columns: PostgreSQL's figure.
 const COLUMNS_MAX: usize = 32;
 
-/// A predicate of an inverted index. It is true for the rows whose index keys satisfy a formula. For the other rows it is
-/// false, or unknown if the first indexed column is NULL.
+/// A predicate of an inverted index, given as a Boolean formula over index keys. It is true for the rows whose keys satisfy
+/// the formula. For any other row it is false, or unknown if the row's first indexed column is NULL.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Op {
     pub keys: Keys,
@@ -128,7 +128,7 @@ impl Class {
         })
     }
 
-    /// The extension that PostgreSQL needs for a column of this class.
+    /// Returns the extension that PostgreSQL needs to index a column with this operator class, or `None` if it needs none.
     pub fn extension(self, method: &str, data_type: DataType) -> Option<&'static str> {
         match self {
             Class::Trigrams => Some("pg_trgm"),
@@ -140,8 +140,8 @@ impl Class {
         }
     }
 
-    /// Returns the "too large" index key that stands in for a value stored out of line, so that the value need not be read.
-    /// Returns `None` if this class must read the value to index it.
+    /// Returns a placeholder index key that means "too large". It is used for a value that is stored out of line, so that
+    /// the value need not be read. Returns `None` if this operator class must read the value to index it.
     pub fn key_of_unread(self, at: usize, first_byte: u8) -> Option<Key> {
         let is_enough = match self {
             Class::Json => first_byte == b'{',

@@ -118,7 +118,7 @@ pub struct Contract {
     pub rank: fn(&Collection, &Index, &Call) -> Result<Option<IndexRank>>,
 }
 
-/// The contracts of all index methods. Add a line here for a new method.
+/// The planner's interfaces to all index methods. Add a line here for a new method.
 pub static CONTRACTS: &[&Contract] = &[
     &ordered::CONTRACT,
     &text::CONTRACT,

@@ -59,8 +59,8 @@ impl List {
         })
     }
 
-    /// Creates a list from keys that the statement has computed. `EXPLAIN` does not show them, because they may come from
-    /// the tables behind a view.
+    /// Creates an `IN` list from keys that the statement has computed at run time. `EXPLAIN` does not show these keys,
+    /// because they may come from the tables behind a view.
     pub fn of_sorted(bytes: SortedKeys) -> List {
         List {
             first: Vec::new(),
@@ -73,8 +73,8 @@ impl List {
     }
 }
 
-/// Returns how many leading columns of an index can be read from its entries. Floats, numerics and intervals cannot,
-/// because values that compare as equal share one key.
+/// Returns how many leading columns of an ordered index can be read from the index entries alone. Floats, numerics and
+/// intervals cannot be read that way, because different values that compare as equal share one key.
 pub fn readable_columns(collection: &Collection, index: &Index) -> usize {
     let is_readable = |(at, column): &(usize, &usize)| {
         let data_type = collection.columns[**column].data_type;
@@ -243,8 +243,8 @@ fn check_index(collection: &Collection, index: &Index) -> Result<IndexOptions> {
     Ok(Vec::new())
 }
 
-/// Converts a constant to a column's type, provided that comparisons with the column keep their results. Otherwise returns
-/// `None`, and the expression engine must do the comparison.
+/// Converts a constant to a column's type, if that cannot change the result of a comparison with the column. Otherwise
+/// returns `None`, and the expression engine must do the comparison.
 pub fn exact(value: &Value, data_type: &DataType) -> Option<Value> {
     let integer = match value {
         Value::Int2(n) => Some(i64::from(*n)),
@@ -312,8 +312,9 @@ pub struct Leading {
 }
 
 impl Leading {
-    /// Matches a conjunction against the leading columns of an index. `calls` has an entry for each condition, which is
-    /// `None` if the condition is not a call. `is not null` on a column counts as a call.
+    /// Finds the conditions of a conjunction that the leading columns of an ordered index can answer. `calls` has one entry
+    /// per condition: the function call or comparison, or `None` for any other kind of condition. `is not null` on a column
+    /// counts as a call.
     pub fn of(
         collection: &Collection,
         index: &Index,

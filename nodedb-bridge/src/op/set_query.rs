@@ -22,7 +22,7 @@ pub struct SetQuery {
     /// The only shard to read, if the key is known. `None` reads all shards of the core.
     pub shard: Option<ShardId>,
     pub sources: Vec<Source>,
-    /// The Boolean expression that selects the rows. It refers to `sources` by position.
+    /// The Boolean expression that selects the rows. It refers to the predicates in `sources` by position.
     pub set: SetExpr,
     pub order: Order,
     /// The maximum number of rows that this core needs to send.
@@ -49,7 +49,8 @@ impl SetQuery {
         }
     }
 
-    /// Returns the positions of the sources that are ANDed together, if the set is a plain conjunction of sources.
+    /// Returns the positions of the query's predicates in `sources`, if the filter only ANDs predicates together. Otherwise
+    /// returns `None`.
     pub fn conjuncts(&self) -> Option<impl Iterator<Item = usize> + Clone> {
         let terms = match &self.set {
             SetExpr::All => &[],
@@ -64,8 +65,9 @@ impl SetQuery {
         is_plain.then(|| terms.iter().filter_map(source))
     }
 
-    /// Returns the position of the query's only source that is answered by an index or by key. Returns `None` unless the
-    /// query is an unordered conjunction with exactly one such source, and does not share its row set with other queries.
+    /// Returns the position of the query's single index or key lookup in `sources`. Returns `None` unless the filter is a
+    /// plain conjunction with exactly one such lookup. Also returns `None` if the query is ordered or shares its row set
+    /// with other queries.
     pub fn sole_lookup(&self) -> Option<usize> {
         if !matches!(self.order, Order::Any) || self.hints.shared.is_some() {
             return None;
@@ -126,7 +128,8 @@ pub enum Source {
 }
 
 impl Source {
-    /// The key sets in this source: one per shard, one for all shards, or none.
+    /// Returns the sorted sets of keys that this predicate looks up. There is one set per shard, or a single set for all
+    /// shards. The result is empty if the predicate has no key list.
     pub fn sorted_keys(&self) -> &[SortedKeys] {
         match self {
             Source::KeyList(list) => &list.by_shard,
@@ -139,7 +142,7 @@ impl Source {
         }
     }
 
-    /// The total number of keys in the source's key sets.
+    /// The total number of keys in this predicate's key lists.
     pub fn key_count(&self) -> usize {
         self.sorted_keys().iter().map(SortedKeys::len).sum()
     }
@@ -203,8 +206,8 @@ impl KeyList {
     }
 }
 
-/// A Boolean expression over the sources of a set query. `Not` takes the complement within the live rows, and leaves
-/// unknown rows unknown.
+/// A Boolean expression over the predicates of a set query. `Not` takes the complement within the live rows, but a row
+/// whose result is unknown stays unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SetExpr {
     /// All live rows.
@@ -237,7 +240,7 @@ pub enum Order {
         /// The number of leading index columns to order by.
         columns: usize,
         direction: Direction,
-        /// An index predicate that all rows of the set satisfy. The scan can skip the parts of the index outside it.
+        /// An index predicate that all selected rows satisfy. The scan can skip the index entries that do not match it.
         within: Option<IndexOp>,
     },
     /// Ordered by a ranking, with the smallest distance or the largest score first. Ties are broken by ascending key. Rows
@@ -300,9 +303,10 @@ pub struct PartialAggregate {
 pub enum Measure {
     /// The count, as `Int64`.
     Count,
-    /// The sum. For floats it is a `Float64`, and for unconstrained numerics an unconstrained numeric. For integers and
-    /// `numeric(p, s)` it is an exact `Decimal256(76, 0)` in units of the type's last digit, where the greatest `i256`
-    /// means NaN.
+    /// The sum. Floats sum to a `Float64`, and unconstrained numerics to an unconstrained numeric.
+    ///
+    /// Integers and `numeric(p, s)` sum to an exact `Decimal256(76, 0)`, which counts units of the type's last digit. The
+    /// greatest `i256` stands for NaN.
     Sum,
     /// The minimum in SQL's order, with the type of the input. It supports booleans, numbers, dates, timestamps and text.
     Least,
@@ -318,18 +322,19 @@ pub enum OutputColumn {
     Key,
     /// The row id (`Int64`), by which a later staged write refers to the row.
     Surrogate,
-    /// `Int64`: commit timestamp of the version read.
+    /// The commit timestamp of the row version that was read (`Int64`).
     Version,
     /// The row's shard (`Int32`).
     Shard,
     /// The row's truth value for the predicate at this position in the query's sources. It is a Boolean, or NULL for
     /// unknown.
     Truth(usize),
-    /// `Float64`: the ranker's distance or score.
+    /// The row's distance or score in the query's ranking (`Float64`).
     Score,
 }
 
-/// Statistics that BM25 needs from all shards, so that scores do not depend on placement.
+/// The text statistics that BM25 needs. They are summed over all shards, so that a row's score does not depend on its
+/// shard.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct TextStatistics {
     /// Live documents.
@@ -377,13 +382,13 @@ impl TextStatistics {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ScanReport {
     pub core: u16,
-    /// One report for each source, in the order of the query's sources.
+    /// One report for each predicate of the query, in the order of the query's `sources`.
     pub sources: Vec<SourceReport>,
     /// Live rows of the table in the shards that were asked.
     pub table_rows: u64,
     /// The number of rows in the final set, if the set was built completely.
     pub set_rows: Option<u64>,
-    /// The set was taken from an earlier query of the statement.
+    /// Whether the query reused the row set that an earlier query of the same statement had computed.
     pub is_set_reused: bool,
     /// How the ranking was done, such as `scan of 120 rows (35 scored)`.
     pub ranking: Option<String>,
@@ -395,7 +400,7 @@ pub struct ScanReport {
     pub rows_from_index: u64,
     /// Rows whose stored bytes were read to decide a predicate or a score.
     pub rows_examined: u64,
-    /// CPU time of this query's work on the core, nanoseconds.
+    /// The CPU time that the query used on this core, in nanoseconds.
     pub cpu_ns: u64,
 }
 
@@ -408,14 +413,14 @@ pub struct SourceReport {
     /// The number of rows that matched this predicate and were not already ruled out by an earlier one.
     pub rows_kept: u64,
     pub blocks: u64,
-    /// The source's position in the evaluation order on the largest shard, counted from 1.
+    /// The predicate's position in the evaluation order, counted from 1. The order is the one used on the largest shard.
     pub step: usize,
-    /// CPU time, nanoseconds.
+    /// The CPU time spent on this predicate, in nanoseconds.
     pub cpu_ns: u64,
 }
 
 impl SourceReport {
-    /// Adds the counts of another shard, core or run.
+    /// Adds the counts that another shard, core or execution has reported for this predicate.
     pub fn add(&mut self, other: &SourceReport) {
         self.rows += other.rows;
         self.rows_kept += other.rows_kept;

@@ -159,7 +159,7 @@ impl SortedKeys {
         }
     }
 
-    /// The keys, ascending. It allocates for each integer; [`SortedKeys::cursor`] does not.
+    /// Iterates over the keys in ascending order. This allocates for each integer key, which [`SortedKeys::cursor`] avoids.
     pub fn iter(&self) -> impl Iterator<Item = Cow<'_, [u8]>> {
         let (listed, set) = match &self.0 {
             Form::Bytes(keys) => (&keys[..], None),

@@ -161,8 +161,8 @@ pub fn may_fail(collection: &Collection, index: &Index, op: &IndexOp) -> bool {
     !has_places && !matches!(op, Op::Candidates { .. })
 }
 
-/// Returns an index predicate that selects every row for which the spatial call is true or raises an error. It is unknown
-/// for NULL.
+/// Builds a spatial index predicate that selects candidate rows for `call`. The candidates include every row for which the
+/// call is true or raises an error. The predicate is unknown where the column is NULL.
 pub fn candidates(index: &Index, call: &Call) -> Option<IndexOp> {
     let (shape, _, rest) = shape_beside(index, call)?;
     let distance = match (call.name.as_str(), rest) {

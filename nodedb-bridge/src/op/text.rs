@@ -29,7 +29,7 @@ pub use parse::{parse, parse_web};
 /// A parsed query. The index analyses its words.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Query {
-    /// One word as typed; it may analyse to several tokens, which then must follow each other.
+    /// One word as the user typed it. If the analyzer splits it into several tokens, they must occur consecutively.
     Word(String),
     /// `word*`: matches like a word, except that its last token is an unstemmed prefix.
     Prefix(String),
@@ -90,7 +90,7 @@ pub struct Rank {
     pub query: Arc<Query>,
     /// The BM25 statistics of all shards. They are filled in after the round of requests that collects them.
     pub statistics: Option<Arc<TextStatistics>>,
-    /// The rows that the statistics cover. `None` means all rows.
+    /// The query that selects the rows over which the BM25 statistics are computed. `None` means all rows.
     pub of: Option<Counted>,
 }
 

@@ -18,7 +18,7 @@ pub struct Rank {
     pub column: usize,
     pub metric: Metric,
     pub query: Arc<[f32]>,
-    /// The search strategy. Control sets it for each execution, because plans are cached.
+    /// The strategy of the vector search. The control plane sets it anew for each execution, because the plan is cached.
     pub search: Search,
 }
 
@@ -27,8 +27,9 @@ pub struct Rank {
 pub enum Search {
     #[default]
     Exact,
-    /// An approximate search, with one effort setting for each class of filter selectivity ([`filter_class`]). A shard
-    /// searches its HNSW graph if its class has an effort and the search is cheaper than a scan. Otherwise it scans.
+    /// An approximate search. It holds an optional effort setting for each class of filter selectivity ([`filter_class`]).
+    /// A shard searches its HNSW graph if there is a setting for the filter's class and the search is cheaper than a scan.
+    /// Otherwise the shard scans its rows.
     Walk(Arc<[Option<Effort>; FILTER_CLASSES]>),
     /// Measures the recall of the vector index instead of returning rows. The query's report has the [`RecallSample`].
     Sample,
@@ -52,8 +53,8 @@ impl Search {
     }
 }
 
-/// The lower bounds of the selectivity classes of a filtered vector search. Each is a percentage of the index's rows that
-/// pass the filter.
+/// The boundaries between the selectivity classes of a filtered vector search. Each value is the minimum percentage of
+/// indexed rows that pass the filter in that class.
 pub const FILTER_PERCENTS: [u64; 4] = [70, 20, 5, 0];
 pub const FILTER_CLASSES: usize = FILTER_PERCENTS.len();
 
@@ -73,12 +74,12 @@ pub fn ef_of_step(k: u64, step: usize) -> u32 {
     (ef + step as u64 % 2 * ef * 2 / 5) as u32
 }
 
-/// A measurement of recall, from one core or from all. One query is answered exactly, and then by graph searches of
-/// increasing effort.
+/// A measurement of a vector index's recall, from one core or from all cores. The same query is answered exactly, and then
+/// by HNSW searches of increasing effort.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RecallSample {
-    /// The true nearest rows of each shard that has an HNSW graph. Each is a pair of the row's distance and the first
-    /// effort step whose search found it. The step is [`EFFORT_STEPS`] if no search did.
+    /// The true nearest rows of each shard that has an HNSW graph. Each pair holds a row's distance and the lowest effort
+    /// step at which the graph search found the row. The step is [`EFFORT_STEPS`] if the row was never found.
     pub rows: Vec<(f64, usize)>,
     /// For each class of filter selectivity, whether some shard searched its HNSW graph with a filter of that class.
     pub classes: [bool; FILTER_CLASSES],
@@ -103,9 +104,9 @@ impl RecallSample {
 /// The options of an index, with pgvector's names, defaults and ranges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Options {
-    /// The number of links per node on the upper levels of the graph. The lowest level has twice as many.
+    /// The number of links per node on the upper levels of the HNSW graph. The lowest level has twice as many.
     pub m: usize,
-    /// The number of candidates from which the links of a new node are chosen.
+    /// The number of candidates from which the links of a new HNSW node are chosen.
     pub ef_construction: usize,
 }
 
@@ -182,7 +183,7 @@ fn classes_of(type_name: &str) -> Vec<String> {
     distances.iter().map(class).collect()
 }
 
-/// The type that an operator class of this method is for.
+/// Returns the column type that a vector index's operator class applies to.
 pub fn type_of_class(class: &str) -> Option<DataType> {
     let (type_name, _) = class.split_once('_')?;
     let exists = classes_of(type_name).iter().any(|own| own == class);
@@ -240,8 +241,8 @@ pub fn metric_of(index: &Index) -> Metric {
         .unwrap_or(Metric::L2)
 }
 
-/// Converts a call that computes the distance between a column and a `vector` or `halfvec` constant into a ranking. The
-/// ranking needs no index.
+/// Converts a distance call into a nearest-first ranking, which needs no index. Returns `None` unless the call computes the
+/// distance between a column and a `vector` or `halfvec` constant.
 pub fn rank_of(call: &Call) -> Option<Rank> {
     let metric = Metric::from_operator(&call.name)?;
     let ([Argument::Column(column), Argument::Constant(query)]

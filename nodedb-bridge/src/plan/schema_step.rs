@@ -21,15 +21,15 @@ pub enum SchemaStep {
     /// Makes the index available to readers.
     PublishIndex(IndexId),
     DropIndex(IndexId),
-    /// Turns change capture for a collection on or off, and sets how many bytes of log its streams retain. While it is on,
-    /// writes are logged with before images and emitted as events. The core replies when all writes that lack a before
-    /// image have ended.
+    /// Turns change capture for a collection on or off, and sets how many bytes of log its change streams retain. While
+    /// capture is on, writes are logged with before images and emitted as events. The core replies after all running writes
+    /// that lack a before image have ended.
     SetEmit {
         collection: CollectionId,
         retention_bytes: Option<NonZeroU64>,
     },
-    /// Sets whether live queries read the collection, so that its writes are emitted as events. This step is not logged,
-    /// because live queries end with the process. Writes already in progress may lack their before images.
+    /// Sets whether live queries read the collection. If they do, its writes are emitted as events, although writes already
+    /// in progress may lack their before images. This step is not logged, because live queries end with the process.
     Watch {
         collection: CollectionId,
         is_watched: bool,

@@ -49,8 +49,8 @@ pub struct RowWrite {
 }
 
 impl RowWrite {
-    /// Whether the outcome of the write depends on the existing row. The check of a plain insert for a duplicate key does
-    /// not count.
+    /// Whether the outcome of the write depends on the existing row. It is false for a plain insert, even though that
+    /// checks for a duplicate key.
     pub fn reads(&self) -> bool {
         match &self.action {
             RowAction::Insert { on_conflict, .. } => !matches!(on_conflict, OnConflict::Fail),
@@ -81,8 +81,8 @@ pub enum OnConflict {
     Rewrite(Arc<dyn RowRewrite>),
 }
 
-/// Number of a statement in its transaction, from 1 on. A statement sees what those with lower numbers
-/// have written.
+/// The number of a statement within its transaction, starting at 1. A statement sees the writes of the statements with
+/// lower numbers.
 pub type CommandNumber = u32;
 
 /// The open transaction that a statement belongs to.
@@ -108,7 +108,7 @@ pub struct TransactionRef {
 pub struct Undo {
     pub txn: TxnId,
     pub from: CommandNumber,
-    /// Whether the rows that the undone statements have locked stay locked, because the statement will be retried.
+    /// Whether to keep the row locks that the undone statements have taken. It is set when the statement will be retried.
     pub keeps_locks: bool,
 }
 
@@ -183,7 +183,8 @@ pub struct LockWait {
 }
 
 /// A request to stage a chunk of a statement's new rows on one core. Staged rows have no commit timestamp and are
-/// invisible. In an open transaction they are locked at once. Otherwise they block no other writer.
+/// invisible. Rows that are staged in an open transaction are locked at once. Rows that are staged outside of one block no
+/// other writer.
 #[derive(Debug, Clone)]
 pub struct StageRows {
     pub txn: TxnId,
@@ -239,21 +240,21 @@ pub fn at_line(failure: Failure, collection: &str, line: u64) -> Failure {
 #[derive(Debug, Clone)]
 pub struct Prepare {
     pub txn: TxnId,
-    /// Every shard of the transaction; the lowest holds the decision.
+    /// All shards that take part in the transaction. The commit decision is logged in the lowest of them.
     pub participants: Arc<[ShardId]>,
-    /// Whether the core may commit right after preparing, because all other participating cores, if any, have voted. The
-    /// core does so for an open transaction whose rows fit into one WAL frame. That frame also records the commit decision
-    /// for the other cores.
+    /// Whether the core may commit right after preparing. It is set only for the core with the lowest shard, after any
+    /// other participating cores have voted.
     ///
-    /// It is set only for the core with the lowest shard. The request fails with 40003 if it is unknown whether the frame
-    /// became durable.
+    /// The core then commits an open transaction at once if its rows fit into one WAL frame. That frame also records the
+    /// commit decision for the other cores. The request fails with 40003 if it is unknown whether the frame became durable.
     pub may_commit: bool,
 }
 
-/// Asks a core to check that the data that a serializable transaction has read is unchanged at commit. Fails with 40001
-/// otherwise.
+/// A request to check, at commit, that the data read by a serializable transaction is still unchanged. Fails with 40001 if
+/// the data has changed.
 ///
-/// It is sent between the votes and the commit decision. The statement's snapshot is the commit timestamp.
+/// The request is sent between the votes and the commit decision. It carries the commit timestamp as its statement's
+/// snapshot.
 #[derive(Debug, Clone)]
 pub struct Validate {
     pub txn: TxnId,
@@ -273,7 +274,7 @@ pub struct CommitDecision {
     pub chunks: Arc<[TxnId]>,
 }
 
-/// Tells a participating core how a transaction ended; it logs that for its shards.
+/// A request that tells a participating core how a transaction ended. The core logs the outcome for its shards.
 #[derive(Debug, Clone, Copy)]
 pub struct Finish {
     pub txn: TxnId,

@@ -23,7 +23,8 @@ const SCANS_ALWAYS_ALLOWED: usize = 16;
 #[derive(Clone)]
 pub struct ReplyMemory(Arc<MemoryPool>);
 
-/// Charges one open scan and its unread batches to its role's share of a core's reply memory.
+/// Charges the memory of one open scan, including its unread batches. The charge counts against the share that the scan's
+/// role has in a core's reply memory.
 pub struct Meter {
     share: Arc<MemoryPool>,
     _scan: Loan,
@@ -34,7 +35,8 @@ impl ReplyMemory {
         ReplyMemory(MemoryPool::new(bytes))
     }
 
-    /// Admits a new scan, or fails with 53200. The scans of superusers are not counted, and get no meter.
+    /// Admits a new scan and returns the meter that tracks its memory. Fails with 53200 if the claimant has used up its
+    /// share. Returns `None` for a superuser, whose scans are not counted.
     pub fn admit(&self, claimant: Claimant) -> Result<Option<Meter>> {
         if claimant == Claimant::Superuser {
             return Ok(None);
@@ -59,7 +61,8 @@ impl Meter {
         }
     }
 
-    /// Whether the scan must wait for its reader before it sends a second batch.
+    /// Whether the scan is throttled because its role uses too much reply memory. A throttled scan must wait for its reader
+    /// before it sends a second batch.
     pub(super) fn is_throttled(&self) -> bool {
         self.share.used() > self.share.limit() / 4
     }

@@ -28,7 +28,7 @@ pub enum Delivery {
     Records { index: u64, records: Bytes },
     /// This node begins its tenure as the leader. All earlier Raft entries have been delivered.
     Promote,
-    /// Raft has committed the core's oldest pending proposals. `appends` is their number.
+    /// Tells a core that Raft has committed its oldest pending proposals. `appends` is the number of these proposals.
     Committed { index: u64, appends: u32 },
     /// Asks the core for digests of all its rows as of the Raft entry `index`.
     Check { index: u64 },
@@ -51,24 +51,24 @@ pub struct Digest {
     /// The LSN of the shard's last record.
     pub lsn: Lsn,
     pub rows: u64,
-    /// The sum of a hash of each row's id, key and values.
+    /// A checksum of the rows. Each row's id, key and values are hashed, and the hashes are summed.
     pub hash: u64,
 }
 
 /// The replication progress that one core publishes. Only that core writes it.
 #[derive(Debug)]
 pub struct CoreProgress {
-    /// The last delivered entry that is durable in the core's WAL and applied.
+    /// The index of the last Raft entry that the core has made durable in its WAL and applied.
     pub applied: AtomicU64,
-    /// The index of the first applied Raft entry that the core would need again after a restart, or `u64::MAX` if there is
-    /// none. Such an entry holds a transaction's decision, whose outcome the core has not logged yet. The core updates this
-    /// field before `applied`.
+    /// The index of the oldest applied Raft entry that the core would need again after a restart, or `u64::MAX` if there is
+    /// none. An entry is needed if it holds the decision of a transaction whose outcome the core has not logged yet. The
+    /// core updates this field before `applied`.
     pub needed_from: AtomicU64,
-    /// When the flush in flight began, in monotonic nanoseconds; 0 without one.
+    /// The time at which the running WAL flush began, in monotonic nanoseconds. It is 0 if no flush is running.
     pub flushing_since_ns: AtomicU64,
     pub is_disk_full: AtomicBool,
-    /// Whether the core accepts writes as part of the leader. It is set after the core has resolved the transactions that
-    /// earlier leaders left open.
+    /// Whether the core accepts writes because its node is the leader. It is set after the core has resolved the
+    /// transactions that earlier leaders left open.
     pub is_promoted: AtomicBool,
 }
 
@@ -98,13 +98,13 @@ impl Replica {
         self.lease_until_ns.fetch_max(until_ns, Ordering::SeqCst);
     }
 
-    /// Whether this node's tenure as leader has ended. If so, the outcome of every proposal that was not reported as
-    /// committed is unknown.
+    /// Whether this node's tenure as leader has ended. After that, a proposal that was not reported as committed has an
+    /// unknown outcome.
     pub fn is_over(&self) -> bool {
         self.is_over.load(Ordering::SeqCst)
     }
 
-    /// Ends the tenure without waking the cores. [`RaftEnds::end_tenure`] must follow.
+    /// Ends this node's tenure as leader without waking the cores. [`RaftEnds::end_tenure`] must be called afterwards.
     pub fn end(&self) {
         self.is_over.store(true, Ordering::SeqCst);
     }
@@ -122,7 +122,8 @@ impl Replica {
         }
     }
 
-    /// The newest commit that this follower has applied to a system collection since its cores started.
+    /// Returns the timestamp of the newest commit to a system collection that this follower has applied. Only commits since
+    /// the follower's cores started are counted.
     pub fn changed(&self, collection: CollectionId) -> CommitTs {
         CommitTs(self.changed[collection.0 as usize].load(Ordering::SeqCst))
     }
@@ -155,7 +156,8 @@ impl RaftEnds {
     }
 }
 
-/// Adds the rings of a cluster node to the ends of its cores. Fails when the process is out of file descriptors.
+/// Creates the rings between the cores and the Raft thread. Adds each core's ends to `cores`, and returns the Raft thread's
+/// ends. Fails when the process is out of file descriptors.
 pub fn wire(
     cores: &mut [crate::wiring::CoreEnds],
     time: Arc<dyn TimeSource>,
@@ -221,7 +223,7 @@ pub struct NodeInfo {
     pub version: Option<String>,
 }
 
-/// A collection whose rows in one shard are not the same on a node as on the leader.
+/// A mismatch between a node and the leader: their rows of one collection differ in one shard.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Difference {
     pub node: u64,

@@ -81,7 +81,7 @@ impl Process {
         })
     }
 
-    /// Returns the value of a field, such as `pg`, from the first line that the node has printed.
+    /// Returns the value of a `name=value` field, such as `pg`, from the first line that the node's process has printed.
     pub fn get(&self, name: &str) -> &str {
         let mut pairs = self
             .ready

@@ -26,7 +26,8 @@ struct Hit<'a> {
     facts: Vec<Value>,
 }
 
-/// Compares the server's answers with answers that are computed locally. Returns the number of query embeddings compared.
+/// Compares the server's answers to the demo query with answers that are computed locally. Returns the number of search
+/// embeddings for which they were compared.
 pub async fn compare(client: &Client, queries: &[Query]) -> Result<usize> {
     let packages = ask(client, PACKAGES, &[]).await?;
     let depends = ask(client, DEPENDS, &[]).await?;

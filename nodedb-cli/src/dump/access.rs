@@ -164,8 +164,9 @@ pub fn write_model(
     On::whole(ObjectKind::Model, object).write(&known, owner, acl, out)
 }
 
-/// Writes the dump's row policies. `is_foreign` tells whether a condition names an object that the dump leaves out. Such a
-/// condition is replaced by `false`, because omitting a restrictive policy would expose more rows.
+/// Writes the dump's row policies. `is_foreign` tells whether a policy's condition names an object that is not in the dump.
+/// Such a condition is replaced by `false`. The policy itself is kept, because omitting a restrictive policy would expose
+/// more rows.
 pub async fn write_policies(
     client: &Client,
     has: impl Fn(&str) -> bool,

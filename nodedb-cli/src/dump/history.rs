@@ -29,7 +29,7 @@ pub async fn tables(client: &Client) -> Result<Vec<String>> {
 }
 
 /// Dumps the history of each system-versioned table in `tables`. Call it in the transaction that has read the current rows.
-/// The unreadable tables that `lost` names get an empty history.
+/// `lost` names the tables that cannot be read, which get an empty history.
 pub async fn write(
     client: &Client,
     dump: &Dump,
@@ -87,7 +87,7 @@ pub async fn write(
 }
 
 /// Returns the statements that restore the `PERIOD FOR` definitions of tables. A dump first creates each period as a check
-/// constraint, so these statements must run after the constraints.
+/// constraint, which these statements then replace. So they must run after the constraints are created.
 pub async fn periods(client: &Client, dump: &Dump, tables: &[Table]) -> Result<Script> {
     let query = format!(
         "SELECT {TABLE}, quote_ident(period_name), quote_ident(start_column), quote_ident(end_column) FROM pg_catalog.ndb_periods ORDER BY 1"

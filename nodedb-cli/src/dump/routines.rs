@@ -50,8 +50,8 @@ impl Routines {
         })
     }
 
-    /// Returns the dependencies that determine the dump order of routines and views. Each row has the OID of an object and
-    /// the OID of an object that it needs. `views` gives each view's OID and query.
+    /// Returns the dependencies that determine the order in which routines and views are dumped. Each row holds two OIDs: a
+    /// dependent object, and an object that it needs. `views` gives each view's OID and query.
     pub fn edges<'v>(&self, views: impl Iterator<Item = (&'v str, &'v str)>) -> Vec<Row> {
         let mut edges = self.dependencies.clone();
         for (view, query) in views {
@@ -61,7 +61,7 @@ impl Routines {
         edges
     }
 
-    /// Whether an expression may call a routine that is not written yet.
+    /// Whether an expression may call a routine that has not been written to the dump yet.
     pub fn is_missing_for(&self, expression: &str) -> bool {
         self.waiting.iter().any(|r| may_call(expression, r))
     }
@@ -73,20 +73,21 @@ impl Routines {
             .any(|edge| edge.text(1) == relation)
     }
 
-    /// Notes that a table or view is written, and writes the routines that were waiting only for it.
+    /// Records that a table or view has been written to the dump. Then writes the routines that have no other unwritten
+    /// dependency.
     pub fn after(&mut self, relation: &str, out: &mut Script) -> Result<()> {
         self.written.insert(relation.to_owned());
         self.write_ready(out)
     }
 
-    /// Notes that the histories, periods and indexes of tables are written, and writes the routines that were waiting only
-    /// for them.
+    /// Records that the histories, periods and indexes of tables have been written to the dump. Then writes the routines
+    /// that have no other unwritten dependency.
     pub fn after_indexes(&mut self, out: &mut Script) -> Result<()> {
         self.has_indexes = true;
         self.write_ready(out)
     }
 
-    /// Writes the routines whose requirements are all written.
+    /// Writes to the dump each routine whose dependencies have all been written.
     pub fn write_ready(&mut self, out: &mut Script) -> Result<()> {
         while let Some(at) = self.waiting.iter().position(|r| self.is_ready(r)) {
             let routine = self.waiting.remove(at);

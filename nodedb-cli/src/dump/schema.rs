@@ -30,8 +30,8 @@ pub struct Table {
     pub columns: Vec<String>,
     /// The columns that are computed when the rows are loaded.
     pub generated: Vec<String>,
-    /// Whether the table has a column of type `regclass` or a similar type. Its rows are then loaded after the objects that
-    /// they can name are created.
+    /// Whether the table has a column that names catalog objects, such as one of type `regclass`. If so, the table's rows
+    /// are loaded only after those objects are created.
     pub has_names: bool,
 }
 
@@ -42,7 +42,7 @@ pub struct Schema {
     pub tables: Vec<Table>,
     /// The schema-qualified names of the sequences, quoted for SQL.
     pub sequences: Vec<String>,
-    /// The views and indexes, and the routines that need them.
+    /// The statements of a dump that create views and indexes, and the routines that depend on them.
     pub derived: Script,
     pub after: Script,
     /// The statements that set the retention of time series. They run after the foreign keys are created, so that no

@@ -23,7 +23,7 @@ const OWNERS: &str = "SELECT string_agg(quote_ident(rolname), ', ' ORDER BY roln
     SELECT relowner FROM pg_class WHERE relpersistence <> 't' UNION SELECT proowner FROM pg_proc p \
     JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname NOT LIKE 'pg\\_%')";
 
-/// The statements that set the path at the beginning of a dump.
+/// Returns the statements that set the search path at the beginning of a dump.
 pub(super) fn initial(dump: &Dump) -> Result<Script> {
     let mut out: Script = Script::default();
     writeln!(out, "{EMPTY}")?;
@@ -34,8 +34,8 @@ pub(super) fn initial(dump: &Dump) -> Result<Script> {
     Ok(out)
 }
 
-/// Wraps statements so that they run with `public` in the search path. The wrapped statements may use only the objects of
-/// roles that own something in the dump, and fail otherwise.
+/// Wraps a dump's statements so that they run with `public` in the search path. Only roles that own something in the dump
+/// are trusted: a wrapped statement fails if it uses an object of any other role.
 pub(super) async fn with_public(
     client: &Client,
     dump: &Dump,

@@ -13,16 +13,16 @@ const TRIGGERS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.re
      FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
      ORDER BY 7, cardinality(partition_ancestors(c.oid)), 1, 2";
 
-/// A query for each `INSTEAD OF` trigger's definition and the OID of its view. Such a trigger is dumped right after its
-/// view, because the unquoted body of a routine may write to the view.
+/// The query that returns each `INSTEAD OF` trigger's definition and the OID of its view. Such a trigger is dumped right
+/// after its view, because a routine with a SQL-standard (unquoted) body may write to the view.
 pub const INSTEAD: &str = "SELECT tgrelid, pg_get_triggerdef(oid) FROM pg_trigger WHERE (tgtype & 64) <> 0 ORDER BY tgname";
 
-/// Writes the ordinary triggers to `early`, and returns the statements of the async triggers. `is_dumped` tells whether the
-/// dump contains a relation.
+/// Writes the ordinary triggers to `early`, and returns the statements that create the async triggers. `is_dumped` tells
+/// whether the dump contains a relation.
 ///
-/// The returned statements must run after all owners and grants are set. An async trigger runs in the background as its
-/// table's owner. So it is created only if the table has its original owner, and never runs as the role that loads the
-/// dump.
+/// The returned statements must run after all owners and grants are set, because an async trigger runs in the background as
+/// its table's owner. They create the trigger only if the table has its original owner. So the trigger never runs as the
+/// role that loads the dump.
 pub async fn write(
     client: &Client,
     dump: &Dump,

@@ -27,8 +27,8 @@ const CHECKS: &str = "SELECT contypid, quote_ident(conname), pg_get_constraintde
 pub struct Types {
     /// The statements that create the types. They come before the tables.
     pub definitions: Script,
-    /// The defaults and constraints of domains, each as a pair of its expression and the statement that adds it. The
-    /// expressions can name any type, function or relation.
+    /// The defaults and constraints of domains. Each pair holds an expression and the statement that adds it to its domain.
+    /// The expressions can name any type, function or relation.
     pub constraints: Vec<(String, String)>,
     /// The statements that set the owners of the types. They come after the roles.
     pub owners: Script,

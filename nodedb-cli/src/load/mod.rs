@@ -60,7 +60,7 @@ pub async fn columns_of(client: &Client, collection: &str) -> Result<Vec<(String
     Ok(columns)
 }
 
-/// Whether a collection takes objects with any fields.
+/// Whether a collection uses the `document` engine, and so accepts objects with any fields.
 pub async fn holds_documents(client: &Client, collection: &str) -> Result<bool> {
     let name = collection.strip_prefix("public.").unwrap_or(collection);
     let rows = client.sql("SHOW COLLECTIONS", &[]).await?.collect().await?;

@@ -133,7 +133,8 @@ fn type_of(arrow: &Arrow) -> DataType {
     }
 }
 
-/// The handling of timestamps with nanoseconds, which no SQL type here can store. A conversion to text keeps them.
+/// Whether timestamps with nanoseconds are refused or truncated when a Parquet file is read. No SQL timestamp type can
+/// store nanoseconds, but a conversion to text keeps them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Nanoseconds {
     Refused,
@@ -331,8 +332,8 @@ fn write_json(array: &dyn Array, row: usize, out: &mut String) -> Result<()> {
     Ok(())
 }
 
-/// Converts a value to the column type `to` without silent loss. Text is cast. Any other value is refused if converting it
-/// would lose information, unless a cast of its text form accepts the same loss.
+/// Converts a value to the column type `to` without silently losing information. A text value is cast. For any other value,
+/// a lossy conversion fails, unless casting the value's text form would allow the same loss.
 pub(super) fn exact(value: Value, to: &DataType) -> Result<Value> {
     let shown = |value: &Value| {
         let mut shown = String::new();

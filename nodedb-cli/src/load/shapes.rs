@@ -11,8 +11,8 @@ const ATTRIBUTES: &str = "SELECT attname::pg_catalog.text, atttypid::pg_catalog.
 const TYPE: &str = "SELECT typbasetype::pg_catalog.int8, typtypmod, typelem::pg_catalog.int8, \
     typrelid::pg_catalog.int8 FROM pg_catalog.pg_type WHERE oid::pg_catalog.int8 = $1";
 
-/// Reads from the catalog the detailed type ([`Shape`]) of each of these columns, which an import needs to detect lossy
-/// casts. The result is in the order of `columns`.
+/// Reads the detailed type ([`Shape`]) of each column from the catalog. An import needs these types to detect lossy casts.
+/// The result is in the order of `columns`.
 pub(super) async fn of_columns(
     client: &Client,
     collection: &str,

@@ -44,7 +44,7 @@ impl Format {
     }
 }
 
-/// The lines before the first row of a streamed format.
+/// Returns the header lines that precede the first row in a streamed output format, or `None` if the format has no header.
 pub fn header(format: Format, columns: &Columns) -> Option<String> {
     let names = columns.iter().map(|(name, _)| Some(name.clone()));
     match format {

@@ -30,7 +30,7 @@ pub(super) fn is_command(text: &str) -> bool {
     text.starts_with('\\') || text.strip_prefix('.').is_some_and(is_name)
 }
 
-/// Whether Enter should run this text.
+/// Whether pressing Enter should run this text, because it does not end in an unfinished statement.
 pub(super) fn is_complete(text: &str) -> bool {
     let mut input = Input::new(text);
     let mut last = None;

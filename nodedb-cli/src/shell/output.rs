@@ -105,8 +105,8 @@ fn page(text: &str) -> bool {
     child.wait().is_ok_and(|end| end.code() != Some(NOT_FOUND))
 }
 
-/// Builds a command that runs `line` in `sh`. On Ctrl-C, `sh` does not exit but keeps waiting for the program that it has
-/// started.
+/// Builds a command that runs `line` in `sh`. The `sh` process survives Ctrl-C, and keeps waiting for the program that it
+/// has started.
 pub(super) fn program(line: &str) -> Command {
     let mut command = Command::new("sh");
     command.arg("-c").arg(format!("trap : INT; {line}"));

@@ -87,7 +87,7 @@ impl Progress {
         }
     }
 
-    /// Clears the line for good, before something else is written to the terminal.
+    /// Permanently clears the progress line. Call it before writing anything else to the terminal.
     pub fn hide(&self) {
         self.is_hidden.set(true);
         if self.is_drawn.replace(false) {

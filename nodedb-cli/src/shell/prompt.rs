@@ -192,7 +192,7 @@ fn alias(text: &str) -> Option<&'static str> {
     }
 }
 
-/// Whether Enter should run this text.
+/// Whether the text typed at the prompt is complete, so that pressing Enter should run it.
 pub(super) fn is_complete(text: &str) -> bool {
     alias(text).is_some() || input::is_complete(text)
 }

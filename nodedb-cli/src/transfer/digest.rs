@@ -15,7 +15,7 @@ use super::Sink;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fractions {
     Exactly,
-    /// Compares only 12 digits, because a sum depends on the order of its rows.
+    /// Compares only 12 digits of each number, because the rounding of a sum depends on the order in which rows are added.
     Closely,
 }
 

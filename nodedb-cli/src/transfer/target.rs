@@ -20,8 +20,8 @@ const PIECE_BYTES: usize = 256 << 10;
 const FOREIGN_ROUTINES: &str = "SELECT p.proname, r.rolname FROM pg_proc p JOIN pg_roles r ON r.oid = p.proowner \
     JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname = 'public' AND NOT r.rolsuper AND r.rolname <> current_user";
 
-/// A session on the server that a database is imported into. It refuses to use the objects of other roles, so that an
-/// imported name cannot resolve to one of them (S3).
+/// A session on the destination server of a database import. The session refuses to use objects that other roles own, so
+/// that an imported name cannot resolve to such an object (S3).
 pub(super) struct Target(Client);
 
 impl Target {
@@ -81,8 +81,9 @@ impl Target {
         count(&self.0, table).await
     }
 
-    /// Runs a query on the target and returns the digest of its rows. Also returns an empty digest with the same column
-    /// types, to be filled with the source's rows. `seconds` is the query's time limit, or 0 for none.
+    /// Runs a query on the import's target server, and returns two digests (hashes of rows). The first covers the query's
+    /// rows. The second is empty and has the same column types, so the caller can fill it with the source's rows. `seconds`
+    /// is the query's time limit, or 0 for none.
     pub async fn digest(
         &self,
         query: &str,
@@ -138,7 +139,7 @@ impl Target {
         }
     }
 
-    /// Runs the last steps, and reports those that fail.
+    /// Runs the final steps of the import, and adds those that fail to `report`.
     pub async fn finish(&self, steps: Vec<Step>, report: &mut Report) -> Result<()> {
         for (step, why) in self.run_all(steps).await? {
             let what = step.what;
@@ -152,8 +153,8 @@ impl Target {
         Ok(())
     }
 
-    /// Creates a table. If the target refuses it, creates a reduced definition that still holds the rows. Returns the
-    /// definition that was created.
+    /// Creates a table on the import's target server. If the server refuses the definition, tries a simpler one that can
+    /// still hold the rows. Returns the definition that was created, or `None` if none was accepted.
     pub async fn create(&self, wanted: &Table, report: &mut Report) -> Result<Option<Table>> {
         let (mut table, name) = (wanted.clone(), &wanted.name);
         if self.refusal(&definition(&table)).await?.is_none() {

@@ -13,7 +13,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map};
 
 use crate::connection::{Answer, Canceller, Piece};
 
-/// The rows of an answer, as they arrive. Dropping it before its end cancels the work.
+/// The rows of a response, streamed as they arrive. Dropping the stream before its end cancels the request.
 pub struct Rows {
     pub(crate) answer: Answer,
     /// The most recently received piece of `COPY` data.
@@ -118,8 +118,8 @@ impl Rows {
         &self.notices
     }
 
-    /// Returns a handle that cancels the request. Dropping the rows also cancels it, but with the handle the caller can
-    /// still learn whether a write took effect.
+    /// Returns a handle that cancels the request. Dropping the rows also cancels the request, but the handle lets the
+    /// caller still learn whether a write took effect.
     pub fn canceller(&self) -> Canceller {
         self.answer.canceller()
     }

@@ -279,7 +279,7 @@ impl RaftLog {
         self.0.progress.is_disk_full.load(Ordering::Relaxed)
     }
 
-    /// For how long the present write has been in flight.
+    /// Returns how long the current write to the Raft log has been running.
     pub fn busy_for(&self) -> Duration {
         lock(&self.0.progress.busy_since).map_or(Duration::ZERO, |since| since.elapsed())
     }
@@ -317,7 +317,7 @@ impl RaftLog {
         durable
     }
 
-    /// Notes that the WALs hold all entries up to a position.
+    /// Records in the Raft log's metadata that the cores' WALs hold all entries up to `position`.
     pub fn save(&self, position: Position) -> Durable {
         self.change_marks(|marks| {
             if position.log_id >= marks.saved.log_id {
@@ -326,7 +326,8 @@ impl RaftLog {
         })
     }
 
-    /// Appends entries, which can be read at once.
+    /// Appends entries to the Raft log. They can be read at once, and `done` is called when they are durable or the write
+    /// has failed.
     pub fn add(&self, entries: impl IntoIterator<Item = Entry>, done: Done) {
         let state = &mut *lock(&self.0.state);
         let mut writes = Vec::new();
@@ -361,7 +362,8 @@ impl RaftLog {
         self.submit(writes, Vec::new(), done);
     }
 
-    /// Returns the last entry that must be removed to shrink the log to `bytes`, or 0 if none must.
+    /// Returns the index up to which entries must be removed to shrink the Raft log to `bytes` bytes. Returns 0 if the log
+    /// is small enough.
     pub fn excess(&self, bytes: u64) -> u64 {
         let state = lock(&self.0.state);
         let segments = u32::try_from(bytes / u64::from(SEGMENT_BYTES)).unwrap_or(u32::MAX);

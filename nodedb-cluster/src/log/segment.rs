@@ -23,7 +23,7 @@ pub struct Marks {
     pub vote: Option<Vote>,
     /// The last entry that was removed from the front.
     pub purged: Option<LogId>,
-    /// The position up to which the WALs hold all entries.
+    /// The Raft log position up to which the cores' WALs hold all entries.
     pub saved: Position,
 }
 
@@ -115,11 +115,11 @@ pub fn get(bytes: &[u8]) -> io::Result<Option<(Record, u32)>> {
     Ok(Some((decoded, record.len() as u32)))
 }
 
-/// Calls `each` with every record of a segment file, its offset and its length. Returns the offset at which the records
-/// end.
+/// Calls `each` for every record of a segment file, passing the record, its offset and its length. Returns the offset at
+/// which the records end.
 ///
-/// An invalid record counts as a torn write and ends the segment. If a later record shows that it had been synced, the
-/// segment is damaged and the call fails.
+/// An invalid record normally counts as a torn write and ends the segment. But if a later record shows that the invalid one
+/// had been synced, the segment is damaged and the call fails.
 pub fn read(
     file: &Path,
     mut each: impl FnMut(Record, u32, u32) -> io::Result<()>,

@@ -62,7 +62,8 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Runs until the log is dropped. After one failure every job fails: a failed sync may have dropped pages.
+    /// Runs the write jobs of the Raft log until the log is dropped. After one failure, all later jobs fail too, because a
+    /// failed sync may have dropped pages.
     pub fn run(mut self, jobs: &Receiver<Job>) {
         nodedb_bridge::schedule::prompt();
         let mut failure: Option<String> = None;

@@ -43,9 +43,9 @@ pub type Raft = openraft::Raft<Types, Machine>;
 pub enum Event {
     /// This node has won an election, and may [begin a tenure](crate::Cluster::begin_tenure).
     Elected,
-    /// The tenure has ended. The server must open new cores.
+    /// This node's tenure as leader has ended. The server must open new cores.
     TenureOver,
-    /// An operator wants another node to lead. The server ends its sessions, and then the tenure.
+    /// An operator wants another node to lead. The server first ends its sessions, and then gives up the leadership.
     HandOver(NodeId),
     /// An operator gives the superuser a password. The server answers when that is committed.
     SetPassword(String, oneshot::Sender<Result<(), Failure>>),
@@ -58,8 +58,11 @@ pub enum Event {
 /// The Raft thread's interface to the server. No call may block.
 pub trait Host: Send + Sync {
     fn tell(&self, event: Event);
-    /// Hands the server a connection on which a follower relays a client, to be passed to [`crate::Handle::accept_relay`].
-    /// The connection counts as unauthenticated until `opening` is dropped. It must be closed if `evicted` completes.
+    /// Hands the server a connection over which a follower relays a client. The server must pass it to
+    /// [`crate::Handle::accept_relay`].
+    ///
+    /// The connection counts as unauthenticated until `opening` is dropped. The server must close it if `evicted`
+    /// completes.
     fn relay(&self, socket: std::net::TcpStream, opening: Opening, evicted: BoxFuture<'static, ()>);
     /// Returns access to the node's data files for sending a snapshot, or `None` if the cores are not open.
     fn files(&self) -> Option<Box<dyn SnapshotFiles>>;
@@ -85,10 +88,11 @@ pub struct Progress {
     pub reported: Mutex<Backlog>,
     /// The highest clock ceiling in the committed entries.
     pub ceiling: AtomicU64,
-    /// The number of tasks that wait for `applied`. While there are any, the driver polls the cores often.
+    /// The number of tasks that wait for the cores to apply a Raft entry (`applied`). While there are any, the Raft driver
+    /// polls the cores often.
     pub waiters: AtomicUsize,
     pub wanted: Notify,
-    /// The index of the last `CHECK CLUSTER` entry that was fed to the cores.
+    /// The Raft index of the last `CHECK CLUSTER` entry that was delivered to the cores.
     pub check_index: watch::Sender<u64>,
     pub checked: watch::Sender<Checked>,
 }
@@ -101,10 +105,11 @@ pub struct Peer {
     pub status: Option<(Status, Instant)>,
 }
 
-/// The current leader and the reachable members. Relayed client connections depend on them.
+/// This node's view of the cluster: the current leader and the reachable members. Client connections that are relayed to
+/// the leader depend on this view.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct View {
-    /// The leader, if it is another node and answers.
+    /// The leader's id, or `None` unless the leader is another node that is reachable.
     pub leader: Option<NodeId>,
     /// The members that answer.
     pub reachable: Vec<NodeId>,
@@ -124,7 +129,7 @@ pub struct Shared {
     pub started: Instant,
     pub log: RaftLog,
     pub raft: OnceLock<Raft>,
-    /// The last committed entry. Its `sequence` is not kept up to date.
+    /// The position of the last committed Raft entry. The position's `sequence` field is not kept up to date.
     pub committed: watch::Sender<Position>,
     /// The Raft log position from which delivery resumes when the cores are reopened. They need all entries after it.
     pub resumable: Mutex<Position>,
@@ -132,7 +137,7 @@ pub struct Shared {
     pub progress: Progress,
     pub peers: Mutex<BTreeMap<NodeId, Peer>>,
     pub snapshots: crate::snapshot::Transfers,
-    /// The term in which this node last asked another to lead, and when.
+    /// The Raft term and the time at which this node last asked another node to take over as leader.
     pub handed_over: Mutex<Option<(u64, Instant)>>,
     /// A lock that is held during a membership change.
     pub changing: tokio::sync::Mutex<()>,
@@ -151,7 +156,8 @@ impl Shared {
         look(&self.raft().metrics().borrow_watched())
     }
 
-    /// Whether Raft has elected this node. Its tenure may not have begun.
+    /// Whether Raft has elected this node as leader. The node may not yet have begun its tenure, in which it accepts
+    /// writes.
     pub fn is_elected(&self) -> bool {
         self.metrics(|metrics| metrics.state == ServerState::Leader)
     }
@@ -306,7 +312,7 @@ impl Shared {
         self.view.send_if_modified(change);
     }
 
-    /// The other voter that could take the lead soonest.
+    /// Returns the other voting node that could take over as leader soonest, if there is one.
     pub fn successor(&self) -> Option<NodeId> {
         let members = self.members().into_iter();
         let fit = members.filter(|m| m.id != self.id() && m.is_voter && m.is_healthy());

@@ -41,11 +41,13 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
 const ABANDONED: &str = "the leader's disk has no room for the log that it needs to catch up";
 
-/// The files of a running node. They stay consistent while this lives. Calls may block.
+/// The data files of a running node, to be sent as a Raft snapshot. They stay consistent until this object is dropped.
+/// Calls may block.
 pub trait SnapshotFiles: Send {
     /// Determines the data to copy, and returns its size in bytes.
     fn begin(&mut self) -> io::Result<u64>;
-    /// The piece with this number, counted from 0, or `None` after the last. It has at most a few MiB.
+    /// Reads the snapshot piece with this number, counted from 0. Returns `None` after the last piece. A piece has at most
+    /// a few MiB.
     fn read(&mut self, piece: u64) -> io::Result<Option<FilePiece>>;
 }
 
@@ -67,7 +69,7 @@ impl Transfers {
         }
     }
 
-    /// Returns the reason why this node cannot lead while it needs a snapshot, and otherwise `None`.
+    /// Returns the reason why this node cannot lead, if it needs a Raft snapshot first. Otherwise returns `None`.
     pub fn problem(&self) -> Option<&'static str> {
         match *lock(&self.refused) {
             Some((why, until)) if Instant::now() < until => Some(why),
@@ -210,7 +212,7 @@ async fn discard(shared: &Shared) -> io::Result<()> {
     spawn_blocking(discard).await?
 }
 
-/// Removes the files of a transfer that its leader no longer resumes.
+/// Removes the files of a partly received snapshot if the leader has not resumed the transfer for too long.
 pub async fn discard_if_stale(shared: Arc<Shared>) {
     let Ok(mut ended) = shared.snapshots.receiving.try_lock() else {
         return;
@@ -231,8 +233,8 @@ async fn refuse(shared: &Shared, why: &'static str, pause: Duration) -> io::Resu
     Ok(())
 }
 
-/// Handles the leader's notice that it lacks the disk space to keep the log that this node needs to catch up. A node that
-/// is still joining stops. An existing member tries again later.
+/// Handles the leader's notice that this node cannot catch up, because the leader has no disk space to keep the needed log
+/// entries. If this node is still joining, it stops. If it is already a member, it tries again later.
 pub async fn abandoned(shared: &Shared) -> io::Result<Response> {
     let _alone = shared.snapshots.receiving.lock().await;
     let message = format!("node {} cannot catch up: {ABANDONED}", shared.id());
@@ -309,7 +311,7 @@ pub struct Install {
 }
 
 impl Install {
-    /// Replaces the node's files. A failure stops Raft.
+    /// Installs the received snapshot by replacing the node's files. A failure stops Raft.
     pub fn run(self) -> io::Result<()> {
         let shared = &self.shared;
         write_file(&marker(&shared.data_dir), &self.position)?;
@@ -323,7 +325,7 @@ impl Install {
     }
 }
 
-/// Asks the server to install what was received, and waits for that.
+/// Asks the server to install the received Raft snapshot, and waits until it is installed.
 pub async fn install(shared: &Arc<Shared>, position: Position) -> io::Result<()> {
     let (done, installed) = oneshot::channel();
     shared.host.tell(Event::Install(Install {

@@ -91,8 +91,8 @@ fn read_condition(json: &Json) -> Option<Condition> {
     })
 }
 
-/// Encodes the relations that a definition reads, with their column counts, as JSON. The schema is left out if it is
-/// `public`.
+/// Encodes the list of relations that a stored definition reads as JSON. Each entry has the relation's name and column
+/// count, and its schema unless that is `public`.
 pub(super) fn put_reads(reads: &[(RelationName, usize)]) -> Json {
     let reads = reads.iter().map(|(name, width)| match name.schema() {
         PUBLIC => json!([&**name, width]),

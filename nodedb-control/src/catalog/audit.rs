@@ -57,12 +57,12 @@ pub fn table() -> Arc<Collection> {
 /// Most rows that a full log removes at a time.
 const REMOVED_ROWS_MAX: i64 = 4096;
 
-/// The capacity of the audit log, and the assignment of its sealed rows to shards. A row is sealed once it is numbered and
-/// added to the hash chain.
+/// Defines the capacity of the audit log, and the shard that stores each sealed row. A row is sealed once it is numbered
+/// and added to the hash chain.
 ///
-/// Sealed rows first use a quarter of the row ids of shard 0, which also holds all unsealed rows. Then they use three
-/// quarters of the ids of each other shard. The spare ids are for deleted rows that a snapshot still reads. A full log
-/// wraps around to shard 0 and removes its oldest rows.
+/// Sealed rows fill the shards in order. They use a quarter of the row ids of shard 0, which also holds all unsealed rows.
+/// They use three quarters of the ids of every other shard. The spare ids are for deleted rows that a snapshot still reads.
+/// A full log wraps around to shard 0 and removes its oldest rows.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Layout {
     shards: i64,
@@ -71,12 +71,12 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    /// The number of rows of a full log.
+    /// The maximum number of rows in the audit log.
     pub fn rows_max(self) -> i64 {
         self.quarter * (3 * self.shards - 2)
     }
 
-    /// The shard of the sealed row with this number.
+    /// Returns the shard that stores the audit row with this number.
     pub fn shard_of(self, number: i64) -> ShardId {
         let quarters = (number - 1) % self.rows_max() / self.quarter;
         ShardId(((quarters + 2) / 3) as u16)
@@ -98,8 +98,8 @@ impl Layout {
         last_tenth.contains(&number) && number % self.step() == 0
     }
 
-    /// Returns a new, unsealed audit row that records the removal of old audit rows (W4). Returns `None` if adding the row
-    /// `number` removes none.
+    /// Builds the audit row which records that old audit rows were removed to make room for the row `number` (W4). The new
+    /// row is not yet numbered or hashed (sealed). Returns `None` if no rows are removed.
     pub fn removal_at(self, number: i64, now_us: i64) -> Option<Vec<Value>> {
         let (first, end) = (self.first_kept(number - 1), self.first_kept(number));
         let text = |text: &str| Value::Text(text.to_owned());
@@ -121,7 +121,7 @@ impl Layout {
     }
 }
 
-/// The number and the hash of the last sealed row of the audit log.
+/// The end of the audit log's hash chain: the number and the hash of its last row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Last {
     pub number: i64,
@@ -134,7 +134,8 @@ impl Last {
         hash: BEGINNING,
     };
 
-    /// Reads the number and the hash from a sealed row. Returns `None` for any other row.
+    /// Reads the number and the hash from an audit row. Returns `None` unless the row is sealed (numbered and added to the
+    /// hash chain).
     pub(crate) fn of(row: &[Value]) -> Option<Last> {
         match (&row[NUMBER], &row[HASH]) {
             (Value::Int8(number @ 1..), Value::Bytea(hash)) => Some(Last {
@@ -171,9 +172,10 @@ impl Last {
 /// The node's in-memory state of the audit log.
 #[derive(Default)]
 pub struct Log {
-    /// The last sealed row, or `None` if it must first be read from the table. The lock is held while rows are sealed.
+    /// The last row of the audit log's hash chain, or `None` if it must first be read from the table. The lock is held
+    /// while rows are added to the chain (sealed).
     pub(crate) last: futures::lock::Mutex<Option<Last>>,
-    /// Whether a task is already scheduled to seal rows.
+    /// Whether a task is already scheduled to seal new audit rows, that is, to number them and add them to the hash chain.
     pub(crate) is_due: AtomicBool,
     /// The number of row ids that a collection can have in this data directory. It is 2^32 unless it is set.
     pub row_ids: OnceLock<u64>,

@@ -34,7 +34,7 @@ pub(crate) fn read(items: &[Json]) -> Option<Comments> {
     items.iter().map(one).collect()
 }
 
-/// The comments of a definition, which may have none.
+/// Reads the comments from a catalog object's JSON definition. A definition may have no comments.
 pub(crate) fn member(definition: &Json) -> Option<Comments> {
     match definition.get("comments") {
         None => Some(Comments::new()),

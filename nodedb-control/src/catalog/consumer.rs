@@ -57,7 +57,8 @@ impl Kind {
         }
     }
 
-    /// Whether a task of `nodedb_services::consumer` runs this kind of consumer. A statement can wait only for such consumers.
+    /// Whether this kind of event consumer is run by a task of `nodedb_services::consumer`. A statement can wait only for
+    /// consumers of such kinds.
     pub fn has_task(self) -> bool {
         match self {
             Kind::Trigger | Kind::View | Kind::Webhook | Kind::Embedding => true,
@@ -82,7 +83,8 @@ pub struct Definition {
 pub struct Position {
     pub commit_ts: CommitTs,
     pub number: u64,
-    /// For a consumer of a topic, the next offset of each partition. An incremental view keeps its state here.
+    /// For a consumer of a topic, the next offset of each partition. An incremental view stores its own state in this field
+    /// instead.
     pub offsets: Vec<i64>,
 }
 
@@ -158,12 +160,13 @@ pub fn shown(name: &RelationName) -> String {
     }
 }
 
-/// A placeholder for [`Stream::created`] in a consumer's feed whose creating transaction has not committed yet. At commit
-/// it is replaced by the commit timestamp. At startup it is replaced by the version of the feed's catalog row.
+/// A placeholder for [`Stream::created`] in a consumer's feed (its internal change stream). It is used until the
+/// transaction that creates the feed commits, and is then replaced by the commit timestamp. At startup it is replaced by
+/// the version of the feed's catalog row.
 pub const AT_COMMIT: CommitTs = CommitTs(0);
 
-/// Returns the internal name of a consumer's feed. It contains NUL, so it cannot collide with an identifier. The names sort
-/// by `index`.
+/// Returns the name of a consumer's feed (an internal change stream). The name contains NUL, so it cannot collide with an
+/// identifier. The names of one consumer's feeds sort by `index`.
 pub fn feed_name(consumer: CollectionId, index: usize) -> String {
     format!("{}{index:05}", feed_prefix(consumer))
 }
@@ -187,7 +190,8 @@ pub fn feeds(catalog: &Snapshot, consumer: CollectionId) -> Vec<Arc<Stream>> {
 }
 
 impl Snapshot {
-    /// The bytes of log that the streams and feeds of a table keep; `None` if it has none.
+    /// Returns how many bytes of log are retained for a table's change streams, including the internal streams of
+    /// consumers. Returns `None` if the table has no streams.
     pub fn retention_of(&self, table: CollectionId) -> Option<u64> {
         self.streams_of(table)
             .map(|stream| stream.retention_bytes)
@@ -195,8 +199,8 @@ impl Snapshot {
     }
 }
 
-/// Returns the catalog with `commit_ts` as the start of every consumer feed (internal change stream) that the committing
-/// transaction has created.
+/// Sets `commit_ts` as the start of every consumer feed (internal change stream) that the committing transaction has
+/// created. Returns the updated catalog.
 pub(super) fn with_committed(catalog: Snapshot, commit_ts: CommitTs) -> Snapshot {
     let new = catalog.all_feeds().filter(|feed| feed.created == AT_COMMIT);
     new.fold(catalog.clone(), |next, feed| {

@@ -20,7 +20,7 @@ pub fn key(database: DatabaseId, id: u32) -> Value {
     Value::Int8(i64::from(high) << 32 | i64::from(id))
 }
 
-/// The inverse of [`key`].
+/// Splits the key of a row in `sys.schemas` or `sys.objects` into the database and the id. This is the inverse of [`key`].
 pub fn split_key(key: &Value) -> Result<(DatabaseId, u32)> {
     let key = system::integer(key)?;
     Ok(match (key >> 32) as u32 {

@@ -50,7 +50,8 @@ impl Address {
         Address::Part(table.clone(), part, name.to_owned())
     }
 
-    /// Describes the object as `Display` does, except that a materialized view is not called a table.
+    /// Describes the object for a message. Unlike `Display`, it says "materialized view" rather than "table" for a
+    /// materialized view.
     pub fn describe(&self, catalog: &Snapshot) -> String {
         match self {
             Address::Table(name) if let Some(table) = catalog.collection(name) => {
@@ -72,7 +73,7 @@ impl Address {
         }
     }
 
-    /// Whether it is one of `targets`, or a part of one.
+    /// Whether this object is one of `targets`, or a part of one of them.
     pub fn is_within(&self, targets: &[Address]) -> bool {
         targets.iter().any(|target| match (self, target) {
             (Address::Part(of, ..), Address::Table(table) | Address::Object(Kind::View, table)) => {
@@ -128,11 +129,13 @@ pub struct Edge {
     pub required: Address,
 }
 
-/// Returns the dependency edges from the objects that directly depend on `required`. For a table, this includes its change
-/// streams, but not the other parts that are always dropped with it.
+/// Returns one dependency edge for each object that directly depends on `required`.
 ///
-/// For a part of a table, only definitions that name it in a literal are returned. The dependents of a column are found by
-/// binding instead, and passed to `ddl::cascade`.
+/// If `required` is a table, the result includes its change streams. It omits the table's other parts, which are always
+/// dropped with the table.
+///
+/// If `required` is a part of a table, the result has only the definitions that name the part in a literal. A column's
+/// dependents are instead found by the binder, and passed to `ddl::cascade`.
 pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
     let mut indirect = Vec::new();
     let mut dependents = match required {
@@ -164,8 +167,8 @@ pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
     direct.chain(indirect).collect()
 }
 
-/// Follows dependency `edges` transitively, depth first, and returns one edge for each dependent object. It omits the
-/// dependents that are in `targets`, and the parts of a table that is itself dropped.
+/// Follows dependency `edges` transitively, depth first, and returns one edge for each dependent object. Objects in
+/// `targets` are omitted. A part of a table is also omitted if the whole table is dropped.
 pub fn closure(catalog: &Snapshot, edges: Vec<Edge>, targets: &[Address]) -> Vec<Edge> {
     let (mut all, mut seen) = (Vec::new(), BTreeSet::new());
     let mut next: Vec<Edge> = edges.into_iter().rev().collect();

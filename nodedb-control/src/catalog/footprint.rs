@@ -40,8 +40,8 @@ impl Footprints {
         self.credit.store(bytes, Relaxed);
     }
 
-    /// Deducts `bytes` from the credit for new catalog definitions. While credit remains, the catalog's total size need not
-    /// be measured again. Returns false if too little is left.
+    /// Deducts `bytes` from the amount by which the catalog may grow before its total size must be measured again. Returns
+    /// false if too little of that amount is left.
     pub fn spend_credit(&self, bytes: usize) -> bool {
         let rest = |credit: usize| (credit > bytes).then(|| credit - bytes);
         self.credit.fetch_update(Relaxed, Relaxed, rest).is_ok()
@@ -125,7 +125,8 @@ fn definitions(catalog: &Snapshot) -> impl Iterator<Item = Change> {
         .chain((catalog.all_namespaces().into_iter()).map(Change::MakeNamespace))
 }
 
-/// Finds the definition in `before` that a change replaces. Returns it as the change that would create it.
+/// Finds the old definition in the catalog `before` that `change` replaces. Returns a change that would create this old
+/// definition.
 pub fn replaced(before: &Snapshot, change: &Change) -> Option<Change> {
     use Change::{ChangeCollection, ChangeIndex, MakeCollection, MakeIndex, PutObject};
     let is_earlier = |old: &Change| match (old, change) {

@@ -42,7 +42,8 @@ impl Group {
 }
 
 impl Source {
-    /// Whether the source is the topic `table`, or a change stream that is dropped with `table`.
+    /// Whether a consumer group's source belongs to `table`. It does if the table is the topic itself, or if the source is
+    /// one of the table's change streams.
     pub(crate) fn is_of(&self, catalog: &Snapshot, table: CollectionId) -> bool {
         match *self {
             Source::Topic(id) => id == table,
@@ -75,9 +76,11 @@ pub struct Position {
     /// Where the consumer group reads next: an offset in a topic's partition, or a commit timestamp in a change stream. For
     /// a stream, 0 means its beginning.
     pub next: i64,
-    /// The number of the last consumed event in the commit `next`, or 0 if there is none.
+    /// In a change stream, the number of the last event that the group has consumed from the commit with timestamp `next`.
+    /// It is 0 if the group has consumed none.
     pub events: i64,
-    /// The time at which a member last moved the position, in microseconds since 1970, or 0 if none has.
+    /// The time at which a member of the consumer group last moved this position, in microseconds since 1970. It is 0 if
+    /// the position was never moved.
     pub moved_us: i64,
 }
 

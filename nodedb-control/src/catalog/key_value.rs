@@ -12,8 +12,8 @@ use nodedb_types::{
 /// The name of the table option that sets how long rows live, unless an `INSERT` gives their expiry.
 pub const TTL: &str = "ttl";
 
-/// The name of the table option that sets when a write is acknowledged. With `commit` that is once it is durable, and with
-/// `interval` it is earlier.
+/// The name of the table option that sets when a write is acknowledged. The value `commit` waits until the write is
+/// durable, and `interval` acknowledges it earlier.
 pub const DURABILITY: &str = "durability";
 
 /// Whether writes to the key-value table are acknowledged before they are durable (`durability = 'interval'`).
@@ -49,8 +49,8 @@ fn default_of(ttl: &str) -> Result<String> {
     Ok(format!("now() + '{shown}'::interval"))
 }
 
-/// Applies the options of a key-value table. `ttl` sets the default of `expires_at`. If `is_new`, the table is about to be
-/// created, and gets that column if it lacks it.
+/// Applies the options of a key-value table. The option `ttl` sets the default of the column `expires_at`. `is_new` means
+/// that the table is being created, in which case the column is added if it is missing.
 pub fn apply(collection: &mut Collection, is_new: bool) -> Result<()> {
     if collection.engine != Engine::Kv {
         return Ok(());
@@ -88,8 +88,8 @@ pub fn apply(collection: &mut Collection, is_new: bool) -> Result<()> {
     Ok(())
 }
 
-/// Updates the default of `expires_at` after a table's options have changed. An existing default is removed only if `ttl`
-/// set it in `old`.
+/// Updates the default of the column `expires_at` after a table's options have changed. `old` is the previous definition.
+/// An existing default is removed only if it came from the `ttl` option of `old`.
 pub fn change(collection: &mut Collection, old: &Collection) -> Result<()> {
     if old.options.iter().any(|(name, _)| name == TTL)
         && let Some(column) = collection.expiry()
@@ -124,7 +124,7 @@ pub fn check_constraints<'a>(
     Err(Failure::unsupported(what))
 }
 
-/// Fails with 0A000 where a foreign key would refer to rows that expire.
+/// Checks that a foreign key may refer to the table `to`. Fails with 0A000 if that table's rows expire.
 pub fn check_referred(to: &Collection) -> Result<()> {
     match to.expiry() {
         None => Ok(()),

@@ -122,7 +122,8 @@ pub(super) fn dependents(catalog: &Snapshot, required: &Address) -> Vec<Address>
 }
 
 impl Snapshot {
-    /// The object that a stored literal names. `None` for a role, a built-in object, and an unknown name.
+    /// Returns the object that a literal in a stored definition names, such as `'t'::regclass`. Returns `None` for a role,
+    /// a built-in object or an unknown name.
     pub fn named_by(&self, literal: &ObjectLiteral) -> Option<Address> {
         let stored_name = |text: &str| {
             let (schema, name) = relation_name(text).ok()?;
@@ -177,13 +178,14 @@ impl Snapshot {
         Some(Address::part(&table.name, Part::Constraint, &name))
     }
 
-    /// Rewrites the literals of a user's expression, so that they name the same objects in a stored definition.
+    /// Prepares a user's expression for storage in a definition. Literals such as `'t'::regclass` are rewritten so that
+    /// they still name the same objects without the user's search path.
     pub(super) fn with_stored_literals(&self, expression: Expr) -> Result<Expr> {
         self.respell(expression, &Arc::new(self.path().clone()), &Arc::default())
     }
 
-    /// Parses a stored expression, and rewrites its literals so that they name the same objects under this snapshot's
-    /// search path.
+    /// Parses a stored expression. Literals such as `'t'::regclass` are rewritten so that they still name the same objects
+    /// under this snapshot's search path.
     pub fn parse_stored(&self, text: &str) -> Result<Expr> {
         self.respell(
             parse::expression(text)?,

@@ -76,7 +76,8 @@ impl fmt::Debug for ApiKey {
 pub struct Options {
     pub provider: Provider,
     pub url: Option<String>,
-    /// The model's name at the endpoint. For a local model, its name on the hub or its folder.
+    /// The model's name at the HTTP endpoint. For a local model, it is the name on the model hub, or the folder that holds
+    /// the model.
     pub model: Option<String>,
     pub api_key: Option<ApiKey>,
     /// The number of dimensions of the model's vectors, or 0 until it is known.
@@ -226,7 +227,7 @@ pub fn address(table: &Collection, embedding: &Embedding) -> Address {
     )
 }
 
-/// The embeddings that use a model.
+/// Returns the `EMBED` clauses that use the model with this name.
 pub fn dependents(catalog: &Snapshot, name: &str) -> Vec<Address> {
     let id = catalog.model(name).ok().map(|model| model.id);
     let using = catalog

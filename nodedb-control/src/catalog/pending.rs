@@ -27,18 +27,20 @@ pub enum Change {
     MakeCollection(Arc<Collection>),
     DropCollection(CollectionId),
     ChangeCollection(Arc<Collection>),
-    /// The transaction has copied already committed rows into this collection. Snapshots from before the copy cannot see
-    /// them in it.
+    /// Records that the transaction has copied already committed rows into this collection. Snapshots that are older than
+    /// the copy cannot see the copied rows.
     FillCollection(CollectionId),
     /// Records that the cores have received a new definition of a collection. It holds the old definition, which a rollback
     /// restores.
     Redefine(Arc<Collection>),
-    /// Creates a collection without a name. It holds the entries of a unique index, a table's history, or copied rows.
+    /// Creates a hidden collection, which has no name. Such a collection holds the entries of a unique index, a table's
+    /// history, or copied rows.
     MakeHidden(CollectionId),
     DropHidden(CollectionId),
-    /// Creates an index on a table's history. It has no catalog row, and [`Change::DropIndex`] drops it.
+    /// Creates an index on the history of a system-versioned table. The index has no catalog row, and [`Change::DropIndex`]
+    /// drops it.
     MakeHiddenIndex(IndexId),
-    /// The table of a change stream was truncated, rewritten or given other columns.
+    /// Records that the table of a change stream was truncated or rewritten, or that its columns changed.
     Stream(PendingEvent),
     /// Adds a consumer's feed (its internal change stream), or moves the feed to another collection. `undo` is the step
     /// that the cores run after a rollback.
@@ -138,7 +140,7 @@ impl Change {
     }
 }
 
-/// The changes of one transaction, each with the statement that made it.
+/// The uncommitted schema changes of one transaction. Each change is stored with the number of the statement that made it.
 #[derive(Default)]
 pub struct Pending {
     changes: RefCell<Vec<(CommandNumber, Change)>>,
@@ -158,8 +160,8 @@ impl Pending {
         self.changes.borrow_mut().push((command, change));
     }
 
-    /// Charges the memory of the changes that are not charged yet. The charge lasts until they are committed or undone.
-    /// Fails with 53200.
+    /// Charges the memory of newly added schema changes to an account, until they are committed or undone. Fails with 53200
+    /// if the memory limit is exceeded.
     pub fn charge(
         &self,
         account: impl FnOnce() -> Arc<MemoryAccount>,
@@ -174,7 +176,7 @@ impl Pending {
         Ok(())
     }
 
-    /// The changes of the statements from this number on.
+    /// Returns the schema changes that statement number `from` and later statements have made.
     pub fn since(&self, from: CommandNumber) -> Vec<Change> {
         let changes = self.changes.borrow();
         let own = changes.iter().filter(|(command, _)| *command >= from);
@@ -222,8 +224,8 @@ impl Pending {
         filled.collect()
     }
 
-    /// Returns the table events, such as a truncation, that the commit will add to change streams. Each stream gets only
-    /// its latest one.
+    /// Returns the table events, such as a truncation, that the commit will add to change streams. Only the latest event of
+    /// each stream is returned.
     pub fn stream_events(&self) -> Vec<PendingEvent> {
         let mut events: Vec<PendingEvent> = Vec::new();
         for (_, change) in self.changes.borrow().iter() {
@@ -235,8 +237,9 @@ impl Pending {
         events
     }
 
-    /// Whether the changes may hide rows that an older plan would still show. That is so if they alter privileges,
-    /// policies, views or routines. New and temporary objects do not count, because no other session's plan uses them.
+    /// Whether the pending schema changes alter privileges, policies, views or routines. If so, a plan from before the
+    /// changes could show rows that are now hidden. New and temporary objects do not count, because no other session's plan
+    /// uses them.
     pub fn may_restrict(&self, published: &Published) -> bool {
         let changes = self.changes.borrow();
         let old = std::cell::LazyCell::new(|| published.load());

@@ -20,7 +20,8 @@ const FINISHED_MAX: usize = 256;
 pub struct Epoch(u64);
 
 impl Epoch {
-    /// The epoch for work that no policy applies to, or that checks the catalog itself.
+    /// A special epoch that skips the check for concurrent policy changes. It is for work that no policy applies to, or
+    /// that checks the catalog itself.
     pub const UNCHECKED: Epoch = Epoch(u64::MAX);
 }
 
@@ -44,7 +45,8 @@ pub struct PolicyChanges {
     settled: AtomicU64,
 }
 
-/// A guard for a policy change that is being committed. Drop it when the catalog is published or the commit has failed.
+/// A guard for a policy change that is being committed. Drop the guard once the new catalog is published or the commit has
+/// failed.
 pub struct Announced<'a> {
     changes: &'a PolicyChanges,
     tables: Tables,
@@ -86,7 +88,7 @@ impl PolicyChanges {
         missed > FINISHED_MAX || since.any(|of| has_any(of, read.clone()))
     }
 
-    /// Waits until the policies of none of these tables are changing.
+    /// Waits until no commit is changing the policies of any of these tables.
     pub async fn until_settled(&self, read: impl Iterator<Item = CollectionId> + Clone) {
         let is_settled = |all: &Changes| !all.running.iter().any(|of| has_any(of, read.clone()));
         // It fails only without a sender, and `self` is the sender.

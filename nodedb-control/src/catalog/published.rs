@@ -181,7 +181,8 @@ impl Catalogs {
         true
     }
 
-    /// Publishes catalogs that were reloaded. `succeed` is called with each new snapshot and the snapshot that it replaces.
+    /// Publishes the reloaded catalogs in `read`. `succeed` gets each new snapshot and the snapshot that it replaces, and
+    /// returns the snapshot to publish.
     pub fn replace(&self, read: Vec<Snapshot>, succeed: impl Fn(Snapshot, &Snapshot) -> Snapshot) {
         let (mut all, first) = (self.lock(), read.first().cloned());
         for snapshot in read {

@@ -215,14 +215,14 @@ pub(super) fn callers(catalog: &Snapshot, id: CollectionId, names: &[&str]) -> V
     search(catalog, None, id, names)
 }
 
-/// Returns the stored definitions with a call that would now resolve to the new or renamed `routine`, or would become
-/// ambiguous because of it.
+/// Returns the stored definitions whose calls are affected by a new or renamed `routine`. Such a call would now resolve to
+/// `routine`, or would become ambiguous.
 pub fn captured_by(catalog: &Snapshot, before: &Snapshot, routine: &Routine) -> Vec<Address> {
     search(catalog, Some(before), routine.id, &[&*routine.name])
 }
 
-/// Returns the stored definitions that call one of the functions in `names` and no longer bind. They bind in the catalog
-/// `before`, but not in `catalog`.
+/// Returns the stored definitions that call one of the functions in `names`, and that bind in the catalog `before` but no
+/// longer in `catalog`.
 pub fn broken_callers(catalog: &Snapshot, before: &Snapshot, names: &[&str]) -> Vec<Address> {
     // No routine has this id.
     search(catalog, Some(before), CollectionId(0), names)

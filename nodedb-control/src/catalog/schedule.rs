@@ -38,7 +38,7 @@ impl Snapshot {
     }
 }
 
-/// Encodes a run as its row of `sys.schedule_runs`.
+/// Encodes one run of a schedule as a row of `sys.schedule_runs`.
 pub fn run_row(run: &Run, schedule: CollectionId) -> Vec<Value> {
     vec![
         part_key(schedule, run.due as u32),

@@ -93,7 +93,7 @@ pub struct Values {
 /// The state of a sequence's row in `sys.sequence_values`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Row {
-    /// The row is not written yet, so the definition says where the sequence begins.
+    /// The sequence has no row yet. Its start value comes from its definition.
     None,
     Written,
     /// The row is permanently deleted.
@@ -166,7 +166,7 @@ impl Values {
         })
     }
 
-    /// Moves the sequence to `position`. This counts as a call on the sequence, and its serial number is returned.
+    /// Moves the sequence to `position`. This counts as a call on the sequence. Returns the serial number of that call.
     pub fn set(&self, position: Position) -> u64 {
         let mut state = self.lock();
         state.uncover();
@@ -175,8 +175,8 @@ impl Values {
         state.calls
     }
 
-    /// Undoes the last `calls` calls by resetting the sequence to `before`. Does nothing if another call came after the
-    /// call `last`.
+    /// Undoes the most recent calls on the sequence by resetting it to `before`. `calls` is their count, and `last` is the
+    /// serial number of the last one. Does nothing if there has been another call since.
     pub(crate) fn give_back(&self, last: u64, calls: u64, before: Position) {
         let mut state = self.lock();
         if state.calls == last {
@@ -186,8 +186,9 @@ impl Values {
         }
     }
 
-    /// Returns two flags: whether the sequence's reservation covers all calls up to number `call`, and whether the caller
-    /// must now renew the reservation in the background. After renewing, the caller calls [`Values::end_renewal`].
+    /// Checks the sequence's reserved range of values. The first flag is true if the range covers all calls up to number
+    /// `call`. The second is true if the caller must now renew the reservation in the background, and then call
+    /// [`Values::end_renewal`].
     pub(crate) fn coverage(&self, call: u64) -> (bool, bool) {
         let mut state = self.lock();
         let left = state.covered.saturating_sub(state.calls);

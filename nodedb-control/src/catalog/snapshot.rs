@@ -36,7 +36,7 @@ use super::object::{Kind, Object};
 use super::sequence::Values;
 use super::stream_history::History;
 
-/// A sequence's definition together with its value state, which all catalog snapshots share.
+/// A sequence's definition together with its current position and reservation. All catalog snapshots share that state.
 #[derive(Clone, Debug)]
 pub struct NodeSequence {
     pub definition: Arc<Sequence>,
@@ -66,7 +66,7 @@ pub struct Snapshot {
     /// Each change starts a new one.
     cache: Arc<nodedb_expr::catalog::CatalogCache>,
     path: Arc<SearchPath>,
-    /// The role that resolves names in this snapshot. `None` means the node itself.
+    /// The role whose privileges apply when names are resolved in this snapshot. `None` means the node itself.
     pub(super) role: Option<RoleId>,
 }
 
@@ -360,16 +360,16 @@ impl Snapshot {
         next
     }
 
-    /// Prepares a reloaded catalog to replace `before`. It copies the timestamps that `with_filled` has recorded in
-    /// `before`.
+    /// Prepares a reloaded catalog to replace `before`. It carries over the commit timestamps at which collections were
+    /// filled, as in a table rewrite (see `with_filled`).
     #[must_use]
     pub fn succeeding(mut self, before: &Snapshot) -> Snapshot {
         self.filled = before.filled.clone();
         self
     }
 
-    /// Records that these collections were filled outside of their transaction, as in a table rewrite. `at` is the commit
-    /// timestamp of the transaction that published them.
+    /// Records that these collections were filled with rows in separate commits, as in a table rewrite. `at` is the commit
+    /// timestamp of the transaction that published the collections.
     #[must_use]
     pub fn with_filled(mut self, ids: &[CollectionId], at: CommitTs) -> Snapshot {
         self.filled.extend(ids.iter().map(|id| (*id, at)));
@@ -685,7 +685,7 @@ pub trait SessionTables: Send + Sync {
         Fields::new()
     }
 
-    /// Returns the rows of a view of the node's state, as the session with this process id sees them. See
+    /// Returns the rows of a system view that shows the node's state, as seen by the session with this process id. See
     /// [`Catalog::state`].
     fn state(&self, _view: StateView, _process_id: i32, _reader: &SessionCatalog) -> Vec<Fields> {
         Vec::new()

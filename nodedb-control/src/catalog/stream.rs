@@ -20,7 +20,7 @@ pub(super) const OPTION_COLUMNS: [(&str, DataType, bool); 2] = [
     ("definition", DataType::Jsonb, true),
 ];
 
-/// One table of a stream.
+/// One of the tables whose changes a change stream captures.
 #[derive(Clone)]
 pub struct Captured {
     pub stream: Arc<Stream>,
@@ -56,7 +56,7 @@ impl Snapshot {
     }
 }
 
-/// Returns the tables of a change stream, which has at least one. Fails with 42704 if there is no such stream, and with
+/// Returns the tables of a change stream. The list is never empty. Fails with 42704 if there is no such stream, and with
 /// 42501 unless the role may read all of its tables.
 pub fn readable(catalog: &Snapshot, who: &Authority, name: &str) -> Result<Vec<Captured>> {
     let all = catalog.captured(name);

@@ -30,8 +30,8 @@ use super::object::Object;
 use super::pending::Pending;
 use super::{Snapshot, system};
 
-/// The columns of `sys.stream_history`. The key is the stream's id times 2^32 plus the entry's number. The columns after
-/// `event` hold the table's definition as in `sys.collections`, extended with the table's `types`.
+/// The columns of `sys.stream_history`. The key is `stream id * 2^32 + entry number`. The columns after `event` hold the
+/// table's definition as `sys.collections` does, plus the user-defined `types` that the table uses.
 pub(super) const COLUMNS: [(&str, DataType, bool); 8] = [
     ("id", DataType::Int8, true),
     ("event", DataType::Text(None), true),
@@ -74,7 +74,7 @@ pub struct PendingEvent {
     pub(crate) types: Vec<Arc<UserType>>,
 }
 
-/// The number that the next entry gets.
+/// Returns the number for the next entry in a change stream's history.
 pub fn next_number(history: &[Entry]) -> u32 {
     history.last().map_or(FIRST_NUMBER, |last| last.number + 1)
 }
@@ -166,17 +166,17 @@ pub(super) fn with_committed(
     catalog
 }
 
-/// A placeholder stream id under which [`Commits`] lists every schema change. Live queries wait for these commits, because
-/// one transaction may both reduce a role's access and write rows.
+/// A placeholder stream id under which [`Commits`] lists the commit of every schema change. Live queries wait until these
+/// commits are published, because one transaction may both reduce a role's access and write rows.
 pub const ANY_STREAM: StreamId = StreamId(u32::MAX);
 
-/// Tracks the commits whose stream history entries are not yet published in the catalog. For each commit it holds the
-/// stream's id and a lower bound of the commit timestamp.
+/// Tracks the commits that add entries to a change stream's history, until the entries are published in the catalog. For
+/// each commit it holds the stream's id and a lower bound of the commit timestamp.
 #[derive(Default)]
 pub struct Commits(watch::Sender<BTreeSet<(StreamId, CommitTs)>>);
 
 impl Commits {
-    /// Waits until every entry of the stream with a timestamp up to `until` is in the catalog.
+    /// Waits until the catalog has all history entries of the change stream that were committed up to `until`.
     pub async fn published(&self, stream: StreamId, until: CommitTs) {
         let earlier = (stream, CommitTs(0))..(stream, until);
         let mut commits = self.0.subscribe();
@@ -186,13 +186,14 @@ impl Commits {
     }
 }
 
-/// A guard that keeps a commit listed in [`Commits`]. Drop it when the commit is published or has failed.
+/// A guard that keeps a commit listed in [`Commits`]. Drop the guard once the commit is published or has failed.
 pub struct Announced<'a> {
     commits: &'a Commits,
     keys: Vec<(StreamId, CommitTs)>,
 }
 
-/// Announces the commit of a transaction, if it changes the schema. Called before the commit timestamp is taken.
+/// Registers the commit of a transaction in [`Commits`]. Returns `None` if the transaction changes no schema. Call it
+/// before the commit timestamp is taken.
 pub fn announce<'a>(
     commits: &'a Commits,
     clock: &Clock,

@@ -29,8 +29,8 @@ use serde_json::{Value as Json, json};
 
 use super::Snapshot;
 
-/// The columns of `sys.sync`. In a row that holds stamps (the merge metadata of a synced row), `time_us` is the synced
-/// row's version. A row with `expires` set is deleted after a retention period.
+/// The columns of `sys.sync`. Some of its rows hold the merge metadata (stamps) of a synced row, and there `time_us` is
+/// that synced row's version. A row with `expires` set is deleted after a retention period.
 pub(crate) const COLUMNS: [(&str, DataType, bool); 4] = [
     ("key", DataType::Bytea, true),
     ("time_us", DataType::Int8, true),
@@ -86,8 +86,8 @@ impl Kind {
     }
 }
 
-/// Shortens bytes of any length so that they fit as the last part of a key. A long input becomes a prefix plus a hash, so
-/// its first byte is always kept.
+/// Shortens a byte string so that it fits as the last part of a `sys.sync` key. A long input is replaced by a prefix of it
+/// plus a hash, so the first byte is always kept.
 pub fn shortened(part: &[u8]) -> Vec<u8> {
     match part.len() < PART_BYTES_MAX {
         true => part.to_vec(),
@@ -121,10 +121,11 @@ pub fn shard_of(key: &[u8], seed: u64, shards: u16) -> ShardId {
     }
 }
 
-/// A sync conflict: a value that lost against another write, or a subscription's change that the server refused.
+/// A sync conflict. It records either a value that lost against another write, or a change to a subscribed table that the
+/// server refused.
 #[derive(Serialize, Deserialize)]
 pub struct Conflict {
-    /// The primary key of the affected row, as JSON text. `value` is JSON text too.
+    /// The primary key of the affected row, as JSON text. The field `value` is JSON text too.
     pub key: String,
     /// The position of the affected column. `None` if the conflict concerns a whole change.
     pub column: Option<usize>,
@@ -133,7 +134,8 @@ pub struct Conflict {
     /// The id of the replica that made the write. Empty if the server made it.
     pub replica: String,
     pub role: u32,
-    /// Whether the conflicting value is exactly what `role` pushed. A trigger or a schema change can make it differ.
+    /// Whether the losing value is exactly the value that `role` sent from its replica. A trigger or a schema change may
+    /// have altered the value since.
     pub is_pushed: bool,
     pub written_us: u64,
     pub detail: Option<String>,
@@ -156,14 +158,14 @@ pub fn shared_columns(table: &Collection) -> Vec<usize> {
 }
 
 impl Snapshot {
-    /// Every subscribed table.
+    /// Iterates over all tables that a sync subscription copies from a server, each with its subscription properties.
     pub fn all_subscribed(&self) -> impl Iterator<Item = (&Arc<Collection>, &Subscribed)> {
         self.all_collections()
             .filter_map(|table| Some((table, table.properties.subscribed.as_ref()?)))
     }
 }
 
-/// The parts of `http[s]://[user:password@ | token@]host[:port][/database]`.
+/// The address of a sync server, parsed from `http[s]://[user:password@ | token@]host[:port][/database]`.
 pub struct Endpoint {
     /// The scheme, the host and the port.
     pub origin: String,
@@ -184,7 +186,7 @@ fn percent_decoded(text: &str) -> Option<String> {
 }
 
 impl Endpoint {
-    /// Parses a connection string. Fails with 22023 if it is invalid, without quoting it in the message.
+    /// Parses a connection string. Fails with 22023 if it is invalid. The error message does not quote the string.
     pub fn parse(connection: &Connection) -> Result<Endpoint> {
         Endpoint::read(&connection.0).ok_or_else(|| {
             Failure::new(SqlState::InvalidParameterValue, "invalid connection string").with_hint(

@@ -68,7 +68,8 @@ pub const SCHEDULE_RUNS: CollectionId = CollectionId(19);
 pub const STREAM_OPTIONS: CollectionId = CollectionId(20);
 pub const SYNC: CollectionId = CollectionId(24);
 
-/// Builds the key of a numbered row that belongs to the object `of`: the object's id times 2^32 plus `number`.
+/// Builds the key of a system table row that belongs to the object `of`, such as a partition of a topic. The key is `of *
+/// 2^32 + number`.
 pub fn part_key(of: CollectionId, number: u32) -> Value {
     Value::Int8((i64::from(of.0) << 32) | i64::from(number))
 }

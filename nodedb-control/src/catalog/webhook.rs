@@ -62,7 +62,7 @@ impl fmt::Debug for Secret {
 pub struct Options {
     /// The maximum number of events in one request.
     pub batch_size: u32,
-    /// The number of failed requests after which the events of a batch become dead letters.
+    /// The maximum number of attempts to send a batch. If they all fail, the batch's events become dead letters.
     pub max_attempts: u32,
     /// The timeout in milliseconds for a whole request, including the time to connect.
     pub timeout_ms: u32,

@@ -31,7 +31,7 @@ use crate::transaction::{Command, Cursor, StatementContext};
 /// A part of the catalog that has a lock of its own.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Definition {
-    /// A table with its indexes.
+    /// The definition of a table, including its indexes.
     Table(CollectionId),
     Object(Kind, RelationName),
     Sequence(RelationName),
@@ -115,8 +115,8 @@ impl Definition {
     }
 }
 
-/// One attempt to run a schema change. A new attempt starts if another transaction changes a definition that this one has
-/// read.
+/// One attempt to run a schema change. The change starts over if another transaction alters a definition that the attempt
+/// has read.
 pub(super) struct Attempt {
     /// The published catalog at its beginning.
     start: Snapshot,
@@ -190,8 +190,8 @@ pub async fn run<T>(
 }
 
 impl DdlContext {
-    /// Locks a definition until this transaction has ended and its catalog changes are published. If the definition has
-    /// changed since the attempt began, the attempt ends and the statement runs again. A definition that does not exist is
+    /// Locks a definition until the transaction has ended and its catalog changes are published. If the definition has
+    /// changed since this attempt of the statement began, the statement starts over. A definition that does not exist is
     /// not locked.
     pub(super) async fn lock(&self, definition: Definition) -> Result<()> {
         self.attempt.undo_point.check()?;
@@ -216,15 +216,16 @@ impl DdlContext {
         Ok(())
     }
 
-    /// Marks this attempt of the schema change as outdated, because another transaction has changed something that it read.
-    /// The statement runs again even if the caller discards the returned failure.
+    /// Marks this attempt of the schema change as outdated, and returns a serialization failure. Call it when another
+    /// transaction has changed something that the attempt has read. The statement runs again even if the caller discards
+    /// the failure.
     pub(super) fn outdated(&self) -> Failure {
         self.attempt.is_outdated.set(true);
         let message = "could not serialize access due to a concurrent schema change";
         Failure::new(SqlState::SerializationFailure, message)
     }
 
-    /// Whether another transaction has published a change since the attempt began.
+    /// Whether another transaction has published a catalog change since this attempt of the schema change began.
     pub(super) fn has_catalog_changed(&self) -> bool {
         let (start, now) = (&self.attempt.start, published(&self.context));
         start.version() != now.version() || !start.shares_with(&now)

@@ -23,10 +23,11 @@ use crate::catalog::object::Kind;
 /// Dependents that a message lists, as in PostgreSQL.
 const LISTED_MAX: usize = 100;
 
-/// Drops `targets`, which may depend on each other. Those that no longer exist are skipped. The caller has checked the
-/// role's right to drop them.
+/// Drops the objects in `targets`, which may depend on each other. Targets that no longer exist are skipped. The caller
+/// must have checked the role's right to drop them.
 ///
-/// Other dependents are dropped too if `cascade`, and the returned notices name them. Otherwise it fails with 2BP01.
+/// With `cascade`, other dependent objects are dropped too, and the returned notices name them. Without it, such a
+/// dependent makes the call fail with 2BP01.
 pub async fn drop_all(
     ddl: &DdlContext,
     targets: &[Address],

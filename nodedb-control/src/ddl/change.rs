@@ -123,17 +123,17 @@ impl DdlContext {
         self.worker().database()
     }
 
-    /// The key of a row of `sys.schemas` or `sys.objects` in this database.
+    /// Returns the key under which `sys.schemas` or `sys.objects` stores the id `id` of this database.
     pub(super) fn row_key(&self, id: u32) -> Value {
         database::key(self.database(), id)
     }
 
-    /// The key of a row of `sys.names` in this database.
+    /// Returns the key under which `sys.names` stores the name `name` of this database.
     pub(super) fn name_key(&self, name: &str) -> Value {
         Value::Text(database::name_key(self.database(), name))
     }
 
-    /// Returns a copy of this context whose session info `change` has modified, for example to use another role or search
+    /// Returns a copy of this context with `change` applied to its session info, for example to use another role or search
     /// path.
     pub(super) fn with_info(&self, change: impl FnOnce(&mut SessionInfo)) -> DdlContext {
         let mut changed = self.clone();
@@ -167,7 +167,8 @@ impl DdlContext {
         context
     }
 
-    /// Takes the exclusive lock of a collection, so that no other transaction can write it until this one ends.
+    /// Takes the exclusive lock of a collection. No other transaction can write the collection until the current
+    /// transaction ends.
     pub(super) async fn take(&self, collection: CollectionId, stop: &mut Stop) -> Result<()> {
         let taken = table::take(&self.context, &self.command, collection);
         stop.unless(taken).await?
@@ -446,7 +447,7 @@ pub(super) async fn build_index(
     Ok(())
 }
 
-/// Registers the job that shows the progress of an index build. It is registered before the first step, because even
+/// Registers the job that shows the progress of an index build. Call it before the first step of the build, because even
 /// allocating the index id can wait for the core that holds the catalog.
 pub(super) fn index_job(context: &StatementContext, index: &Index) -> Arc<Job> {
     let node = &context.worker.node;
@@ -489,8 +490,8 @@ async fn draw_and_build(
     build(worker, index, job, stop).await
 }
 
-/// Allocates an id for the index that mirrors a new index on the table's history. Returns `None` unless the table is
-/// system-versioned.
+/// Allocates an id for the counterpart of a new index on the history of a system-versioned table. Returns `None` for other
+/// tables.
 pub(super) async fn history_index_id(
     ddl: &DdlContext,
     table: &Collection,
@@ -503,7 +504,7 @@ pub(super) async fn history_index_id(
     Ok(Some(id))
 }
 
-/// If the table is system-versioned, builds the index that mirrors `index` on the table's history.
+/// Builds the counterpart of `index` on the history of a system-versioned table. Does nothing for other tables.
 pub(super) async fn build_on_history(
     ddl: &DdlContext,
     table: &Collection,
@@ -677,8 +678,8 @@ pub(super) async fn delete_index(ddl: &DdlContext, index: &Index) -> Result<bool
     Ok(true)
 }
 
-/// Returns the foreign keys that depend on a unique index. These reference the index's columns rather than the table's
-/// primary key.
+/// Returns the foreign keys that depend on a unique index, because they reference its columns and not the table's primary
+/// key.
 pub(super) fn references_by<'a>(
     now: &'a Snapshot,
     index: &'a Index,

@@ -46,7 +46,8 @@ fn undefined(code: SqlState, message: String) -> Failure {
     Failure::new(code, message)
 }
 
-/// Why there is no such relation.
+/// Returns the error for a relation of the kind `wanted` that was not found: 42809 if `name` is another kind of relation,
+/// and 42P01 otherwise.
 pub(super) fn absent(catalog: &Snapshot, name: &RelationName, wanted: &str) -> Failure {
     match catalog.of_other_kind(name, wanted) {
         Some(other) => Failure::new(other.code(), other.message()),

@@ -30,8 +30,8 @@ const ROWS_AT_A_TIME: usize = 1024;
 pub enum Start {
     /// The consumer starts with the transactions that commit after the one that creates it.
     AfterCommit,
-    /// The consumer starts with the transaction that creates it. It receives all rows that this transaction writes, before
-    /// or after creating it.
+    /// The consumer starts with the transaction that creates it. It receives all writes of that transaction, including
+    /// those from before the consumer was created.
     Now,
 }
 
@@ -91,7 +91,8 @@ pub async fn create(
     ddl.write(system::CONSUMERS, vec![row]).await.map(drop)
 }
 
-/// Sets the position of a consumer. A batch that is running at that time fails to commit.
+/// Sets the position from which a consumer reads events. If the consumer is processing a batch at that time, the batch
+/// fails to commit.
 pub async fn set_position(ddl: &DdlContext, id: CollectionId, to: Position) -> Result<()> {
     let row = Edit::MoveTo(to).of(id)?;
     ddl.write(system::CONSUMERS, vec![row]).await.map(drop)
@@ -136,9 +137,9 @@ pub async fn forget_dropped(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
     Ok(())
 }
 
-/// Pauses the consumers whose owner a statement has changed, and returns a notice for each. Otherwise the previous owner's
-/// code would at once run with the new owner's privileges (S2). Consumer groups, and consumers that a superuser owned, are
-/// not paused.
+/// Pauses each consumer that the statement has given a new owner, and returns a notice for each. Otherwise the previous
+/// owner's code would at once run with the new owner's privileges (S2). Consumer groups, and consumers that a superuser
+/// owned, are not paused.
 pub async fn pause_reassigned(ddl: &DdlContext, before: &Snapshot) -> Result<Vec<Failure>> {
     let mut owners = BTreeMap::new();
     owners.extend(consumer::all(before).iter().map(|old| (old.id, old.owner)));

@@ -31,7 +31,7 @@ pub(super) enum Object {
     /// An object of `sys.objects` whose kind has [`Ownership::Privileges`], other than a routine.
     Stored(Kind, RelationName),
     Sequence(RelationName),
-    /// Messages need the signature of a routine, and whether it is a procedure.
+    /// A function or a procedure. Its definition is held because messages need its signature and its kind.
     Routine(Arc<Routine>),
     Schema(String),
     Database(String),
@@ -173,7 +173,7 @@ impl DdlContext {
         access
     }
 
-    /// The role that a statement names.
+    /// Looks up the role that an identifier in a statement refers to.
     pub(super) fn role(&self, name: &Ident) -> Result<Arc<Role>> {
         let (info, catalog) = (&self.context.info, self.catalog());
         let is = |words: &[&str]| {
@@ -589,8 +589,8 @@ fn grantor(access: &Access, part: Part, what: Privileges, who: &Authority) -> Ro
     best
 }
 
-/// Revokes each privilege whose grantor no longer holds a grant option through a chain of grants from the owner. If there
-/// are such privileges and `cascade` is not set, it fails with 2BP01 instead.
+/// Revokes the privileges that have lost their basis: no chain of grants from the owner still gives their grantor the grant
+/// option. Without `cascade`, it fails with 2BP01 instead if there are any.
 pub(super) fn settle(
     owner: RoleId,
     whole: &mut [Grant],
@@ -647,7 +647,8 @@ fn administers(who: &Authority, catalog: &crate::catalog::Snapshot, of: &Role) -
         || own.as_ref().is_some_and(is_admin)
 }
 
-/// Returns the memberships that a new role gets in `roles`. Fails unless the current role administers each of these roles.
+/// Builds the memberships that make a new role a member of each of `roles`. Fails unless the current role may administer
+/// all of `roles`.
 pub(super) fn entered(ddl: &DdlContext, roles: &[Ident]) -> Result<Vec<Membership>> {
     let (catalog, who) = (ddl.catalog(), ddl.who());
     let mut all: Vec<Membership> = Vec::new();

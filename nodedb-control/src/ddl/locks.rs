@@ -75,8 +75,8 @@ pub(crate) fn sessions_of(id: DatabaseId) -> CollectionId {
     CollectionId(DATABASE_SESSIONS | id.0 & ID_MASK)
 }
 
-/// Returns the id of the lock on the contents of a database. Every schema change there takes it in shared mode, and `DROP
-/// DATABASE` takes it exclusively.
+/// Returns the id of the lock on the contents of a database. Every schema change in the database takes this lock in shared
+/// mode, and `DROP DATABASE` takes it exclusively.
 pub(super) fn contents_of(id: DatabaseId) -> CollectionId {
     CollectionId(DATABASE_CONTENTS | id.0 & ID_MASK)
 }
@@ -112,10 +112,11 @@ impl DdlContext {
         check_exists(self.worker())
     }
 
-    /// Locks the relations that a new definition names, so that they are not changed or dropped before the commit.
+    /// Locks the relations that a new definition refers to, so that they are not changed or dropped before the commit.
     ///
-    /// `reads` binds the definition. It is called again after each round of locks, because a wait can change what the
-    /// names mean. The next binding after this function is final.
+    /// `reads` binds the definition and returns the names of these relations. It is called again after each round of
+    /// locking, because names can resolve differently after a wait. Once this function returns, the names keep their
+    /// meaning.
     pub(super) async fn lock_reads(
         &self,
         reads: impl Fn() -> Result<Vec<RelationName>>,

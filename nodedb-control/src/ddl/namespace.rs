@@ -135,7 +135,7 @@ pub(super) async fn lock(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Resul
     Ok(ddl.catalog().has_namespace(name))
 }
 
-/// Deletes a locked schema that is empty, and the default privileges in it.
+/// Deletes a locked, empty schema together with its default privileges.
 pub(super) async fn delete(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Result<()> {
     let Some(namespace) = ddl.catalog().schema(name) else {
         return Ok(());

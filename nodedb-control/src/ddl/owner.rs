@@ -160,7 +160,7 @@ fn all_objects(catalog: &crate::catalog::Snapshot) -> Vec<(Object, Access)> {
     all
 }
 
-/// Describes the objects that a role owns and the privileges that it was granted, which keep it from being dropped.
+/// Describes what prevents a role from being dropped: the objects that it owns and the privileges that it was granted.
 ///
 /// Objects in other databases are only counted.
 pub(super) fn dependents(ddl: &DdlContext, role: RoleId) -> Vec<String> {

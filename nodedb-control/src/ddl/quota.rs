@@ -25,8 +25,8 @@ const HINT: &str = "Drop objects that are not needed, or start the server with m
 /// All definitions are counted again at the latest when this fraction of the limit was added.
 const RECOUNT_SHARE: usize = 64;
 
-/// Returns how many more objects of one kind the statement may create for the owner `own`. `owners` yields the owner of
-/// each existing object.
+/// Returns how many more objects of one kind the owner `own` may have, given its fair share of `capacity`. `owners` yields
+/// the owner of each existing object.
 pub(super) fn room<T: PartialEq>(
     ddl: &DdlContext,
     capacity: usize,
@@ -39,8 +39,8 @@ pub(super) fn room<T: PartialEq>(
     allowance(ddl.context.deadline.claimant(), capacity, total, held)
 }
 
-/// Charges the transaction for the memory of the definitions that it has made since the last call. Fails with 53200 if that
-/// exceeds the memory limit.
+/// Charges the transaction for the memory of the catalog definitions that it has created since the last call. Fails with
+/// 53200 if that exceeds the memory limit.
 pub(super) fn charge_pending(ddl: &DdlContext) -> Result<()> {
     if ddl.context.deadline.claimant() == Claimant::Superuser {
         return Ok(());
@@ -157,7 +157,7 @@ fn exceeded(catalog: &Snapshot, owner: RoleId, bytes: usize, capacity: usize) ->
         .with_hint(HINT)
 }
 
-/// Whether a failure reports that an owner's definitions have reached that owner's share of the memory limit.
+/// Whether a failure is the error for an owner whose catalog definitions have used up their share of the memory limit.
 pub(crate) fn is_exceeded(failure: &Failure) -> bool {
     failure.hint() == Some(HINT)
 }

@@ -198,7 +198,8 @@ pub(super) async fn write(ddl: &DdlContext, role: Role) -> Result<()> {
     Ok(())
 }
 
-/// Locks a role until the transaction ends. `may` checks the current role's rights.
+/// Locks the role `name` until the transaction ends, and returns its definition. `may` checks that the current role is
+/// allowed to change it.
 pub(super) async fn held(
     ddl: &DdlContext,
     name: &str,

@@ -414,7 +414,7 @@ pub(super) async fn delete(ddl: &DdlContext, name: &RelationName) -> Result<()> 
     Ok(())
 }
 
-/// Removes a default that calls a dropped sequence. The definition of the table is locked.
+/// Removes a column's default because it calls a dropped sequence. The caller must have locked the table's definition.
 pub(super) async fn delete_default(
     ddl: &DdlContext,
     table: CollectionId,

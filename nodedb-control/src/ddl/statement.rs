@@ -28,8 +28,8 @@ use super::table::{array, constraint, create, like, materialized, rename, rewrit
 use super::table::{embedding, exclusion, history, period, property};
 use super::{comment, drop, grant, namespace, policy, role, sequence};
 
-/// Runs a schema statement. The names of temporary relations must already be qualified with their session's schema. `CREATE
-/// TABLE AS` runs through [`rewrite::create_as`] instead, because the session binds its query.
+/// Runs a schema statement other than `CREATE TABLE AS`. That one runs through [`rewrite::create_as`], because the session
+/// binds its query. The names of temporary relations must already be qualified with their session's schema.
 pub async fn run(ddl: &DdlContext, statement: SchemaStatement, stop: &mut Stop) -> Result<Outcome> {
     let catalog = ddl.catalog();
     // On the heap, so that this future is not as large as the largest of them.

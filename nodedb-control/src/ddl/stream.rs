@@ -422,8 +422,8 @@ pub(super) fn check_unfiltered(
         .with_hint("Drop the change stream first."))
 }
 
-/// Fails with 2BP01 if this is the only column left in a change stream's column list. SQL has no way to express an empty
-/// list (C1).
+/// Fails with 2BP01 if `column` is the only column left in the column list of a change stream. Dropping it would leave an
+/// empty list, which SQL cannot express (C1).
 pub(super) fn check_others_are_listed(
     catalog: &Snapshot,
     table: &Collection,
@@ -447,7 +447,7 @@ pub(super) fn check_others_are_listed(
         .with_hint("Drop the change stream first."))
 }
 
-/// Fails with 2BP01 if the column list of a stream lacks a part of the table's new primary key.
+/// Fails with 2BP01 if a change stream's column list does not include all columns of the table's new primary key.
 pub(super) fn check_key_is_shown(
     catalog: &Snapshot,
     table: CollectionId,
@@ -472,7 +472,7 @@ pub(super) fn check_key_is_shown(
         .with_hint("Drop the change stream first."))
 }
 
-/// Rewrites the filter text of each change stream on a locked table with `reword`, after a rename.
+/// Applies `reword` to the filter text of each change stream on a locked table. It is called after a rename.
 pub(super) async fn reword(
     ddl: &DdlContext,
     table: CollectionId,

@@ -25,8 +25,8 @@ pub fn has_same_columns(old: &Collection, new: &Collection) -> bool {
     shown(old).eq(shown(new))
 }
 
-/// Adds `event` to the history of each change stream on the collection `old`, and moves the streams to `new` if that is a
-/// different collection. The transaction must hold the table's exclusive lock.
+/// Adds `event` to the history of each change stream on the collection `old`. If `new` is a different collection, the
+/// streams move to it. The transaction must hold the table's exclusive lock.
 pub(crate) async fn record(
     ddl: &DdlContext,
     old: CollectionId,

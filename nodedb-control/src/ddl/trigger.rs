@@ -470,7 +470,7 @@ async fn delete(ddl: &DdlContext, subject: &Subject, name: &str) -> Result<()> {
     subject.change(ddl, remove).await
 }
 
-/// Locks the table or view of a trigger that depends on a dropped object.
+/// Locks the table or view that a trigger is defined on, when the trigger depends on an object that is being dropped.
 pub(super) async fn lock_dependent(
     ddl: &DdlContext,
     table: &RelationName,
@@ -481,8 +481,8 @@ pub(super) async fn lock_dependent(
         .map(drop)
 }
 
-/// Deletes a trigger that depends on a dropped object, unless it is gone already. The routines that write through it go
-/// too, and the returned notices name them.
+/// Deletes a trigger that depends on a dropped object, unless the trigger is gone already. Routines that need the trigger
+/// to write to its relation are dropped too, and the returned notices name them.
 pub(super) async fn delete_dependent(
     ddl: &DdlContext,
     table: &RelationName,

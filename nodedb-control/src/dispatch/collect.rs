@@ -42,8 +42,8 @@ pub fn unexpected(frame: &Frame) -> Failure {
 /// A core's reply to the prepare request of a two-phase commit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Vote {
-    /// The core has prepared the transaction and waits for the decision. The ids identify the chunks in which the core
-    /// logged the transaction. The decision applies to these chunks too.
+    /// The core has prepared the transaction and waits for the commit decision. It has logged the transaction in chunks
+    /// with these ids, and the decision applies to the chunks too.
     Ready(Vec<TxnId>),
     /// The core was the last participant to be asked, and has committed at this timestamp.
     Committed(CommitTs),
@@ -67,8 +67,10 @@ impl Gathered {
     }
 
     /// Reads all reply streams to their end, and passes each data frame to `take` with the index of its stream. A failure
-    /// stops the work on all cores. An error caused by row values first waits for the lower-numbered cores to finish, so
-    /// the reported error does not depend on timing.
+    /// stops the work on all cores.
+    ///
+    /// If row values cause the error, the call first waits for the lower-numbered cores to finish. So the reported error
+    /// does not depend on timing.
     pub async fn drain(mut self, mut take: impl FnMut(usize, Frame) -> Result<()>) -> Result<()> {
         let mut failed = None;
         poll_fn(|cx| {

@@ -122,8 +122,8 @@ impl Dispatcher {
         Dispatcher(inner)
     }
 
-    /// Assigns each core the processor on which it is woken for a broadcast. The call has no effect unless `processors` has
-    /// exactly one entry per core.
+    /// Sets the processor on which each core is woken when a request goes to all cores. The call has no effect unless
+    /// `processors` has exactly one entry per core.
     pub fn spread_over(&self, processors: Vec<usize>) {
         if processors.len() == self.0.channels.len() {
             // The first call counts.
@@ -131,8 +131,8 @@ impl Dispatcher {
         }
     }
 
-    /// Wakes sleeping cores early, because a broadcast is coming. It skips the core that is assigned to the current
-    /// processor. An idle processor takes 20 to 50 µs to wake, about as long as it takes to read and plan a query.
+    /// Wakes sleeping cores early, because a request to all cores is expected. It skips the core that is assigned to the
+    /// current processor. An idle processor takes 20 to 50 µs to wake, about as long as it takes to read and plan a query.
     pub fn wake_ahead(&self) {
         let Some(processors) = self.0.processors.get() else {
             return;
@@ -265,7 +265,8 @@ impl Dispatcher {
         readers
     }
 
-    /// Sends one request to each core, and returns the reply streams as a group that wakes its reader only once.
+    /// Sends one request to each core, and returns the reply streams as a group. The task that reads the group is woken
+    /// once for all replies, not once per core.
     pub async fn gather(
         &self,
         statement: &Arc<Statement>,

@@ -47,16 +47,16 @@ impl<T> Routed for (ShardId, T) {
 /// Whether the per-core parts of a statement run in parallel or one after another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Pace {
-    /// All cores run their parts of the statement at once. If two statements lock rows in this way, each may get its locks
-    /// on a different core first, and they deadlock.
+    /// All cores run their parts of the statement at once. Two statements that lock rows in this way can deadlock, because
+    /// each may get its locks first on a different core.
     Parallel,
     /// The parts run one after another, in core order. Two statements that both do this cannot deadlock across cores.
     CoreByCore,
 }
 
 impl Pace {
-    /// The maximum number of existing rows that a statement changes or locks one core at a time. With more rows, the cores
-    /// work in parallel.
+    /// The row limit for running a statement one core at a time. If a statement changes or locks more existing rows than
+    /// this, the cores work in parallel.
     pub const CORE_BY_CORE_ROWS_MAX: usize = 1000;
 
     /// Chooses between parallel and core-by-core execution for a statement that may wait for locks on `rows` rows.
@@ -68,8 +68,8 @@ impl Pace {
     }
 }
 
-/// Items grouped into one part per owning core. The parts are in core order, none is empty, and each keeps the original
-/// order of its items.
+/// Items grouped by the core that owns them. The groups are in core order, and none is empty. Within a group, the items
+/// keep their original order.
 pub struct Scattered<T>(Vec<(CoreId, Vec<T>)>);
 
 /// The original positions of items that were grouped by core, with one list for each core's group.

@@ -8,7 +8,7 @@ use nodedb_types::{Result, Value};
 
 use crate::node::Worker;
 
-/// The size threshold in bytes for processing a message or a statement's parameters on another thread instead of the
+/// The size in bytes from which a message or a statement's parameters are processed on another thread instead of the
 /// worker. A worker handles this many bytes in about 0.1 ms.
 pub const BYTES: usize = 32 << 10;
 
@@ -28,7 +28,8 @@ pub fn is_large(parameters: &[Value]) -> bool {
     })
 }
 
-/// Does `work` on a thread for long computations.
+/// Runs `work` on a thread of the relational executor, so that it does not stall the worker. If the node has no such
+/// threads, it runs `work` in place.
 pub async fn aside<T: Send + 'static>(
     worker: &Worker,
     work: impl FnOnce() -> T + Send + 'static,

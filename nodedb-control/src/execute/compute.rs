@@ -38,8 +38,8 @@ pub(crate) fn is_large(batch: &RecordBatch) -> bool {
     batch.num_rows() == 1 && batch.get_array_memory_size() > SCOPE_FREE_BYTES
 }
 
-/// Returns `cost`, unless `is_large` is set. For large input it returns a cost that offloads the step without trying it on
-/// the worker first.
+/// Returns the cost estimate for a computation step. This is `cost` unless `is_large` is set. For large input it is a cost
+/// that sends the step straight to another thread, without trying it on the worker.
 pub(crate) fn cost_if(is_large: bool, cost: Cost) -> Cost {
     match is_large {
         true => Cost::UnknownWithEffects,
@@ -73,10 +73,11 @@ impl Computer {
         Computer { worker, deadline }
     }
 
-    /// Tries to run `work` on the worker. Returns `None` if `cost` forbids that or the work takes too long, and the caller
-    /// must then [`offload`] it.
+    /// Tries to run `work` on the worker. Returns `None` if `cost` rules that out or if the work takes too long. The caller
+    /// must then [`offload`] the work.
     ///
-    /// Many short steps add up, so it yields to the worker's other tasks once the steps together have used a turn.
+    /// Many short steps add up. So this yields to the worker's other tasks once the steps together have used up a time
+    /// slice.
     pub async fn attempt<T>(
         &self,
         cost: Cost,

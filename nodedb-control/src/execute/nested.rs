@@ -38,7 +38,7 @@ const DEPTH_MAX: u8 = 32;
 /// Runs the plan of a nested write. Nested statements reach the write pipeline, which is a higher layer, only through this
 /// trait.
 pub trait Writer {
-    /// Runs the write plan `first`. After a conflict, `again` plans the statement again.
+    /// Runs the write plan `first`. After a write conflict, it calls `again` to get a new plan for the statement.
     fn run(
         &mut self,
         context: &StatementContext,
@@ -50,7 +50,7 @@ pub trait Writer {
 /// An entry point of the binder.
 type Bind = fn(&ast::Statement, &[Option<DataType>], &BindContext<'_>) -> Result<Bound>;
 
-/// The rights of a nested statement.
+/// The role and the privileges with which a nested statement runs, such as a foreign key action or a constraint check.
 #[derive(Clone)]
 pub struct RunAs {
     role: RoleId,
@@ -94,7 +94,8 @@ impl RunAs {
         }
     }
 
-    /// Adds full access to a table. The caller has checked that the role owns or may reference it.
+    /// Also gives the nested statements full access to `table`. The caller must have checked that the role owns the table
+    /// or may reference it.
     #[must_use]
     pub fn with_table(mut self, table: &RelationName) -> RunAs {
         self.tables.push(table.clone());
@@ -358,8 +359,8 @@ fn deeper(depth: u8) -> Result<u8> {
     )
 }
 
-/// Wraps a result column of an internal query so that it returns the stored value of `column`. Without this, a `regclass`
-/// would be returned as its name.
+/// Wraps the expression `value` in an internal query so that it yields the value as `column` stores it. Without this, a
+/// `regclass` would be returned as its name.
 pub(crate) fn as_stored(value: Sql, column: &nodedb_types::Column) -> Sql {
     match column.shown_as {
         Some(_) => nodedb_sql::sql!("CAST({} AS {})", value, Sql::data_type(&column.data_type)),

@@ -18,8 +18,8 @@ use nodedb_types::{IndexId, Result};
 use crate::node::recall::Kind;
 use crate::transaction::StatementContext;
 
-/// Returns a nearest-neighbour query on the vector index `index` with its search effort set according to the session's
-/// settings.
+/// Sets how much effort a nearest-neighbour query spends on searching the vector index `index`, and returns the updated
+/// query. The effort follows from the session's settings.
 pub(super) async fn with_effort(
     context: &StatementContext,
     statement: &Arc<Statement>,

@@ -103,8 +103,8 @@ pub fn check_retained(
     ))
 }
 
-/// Reads the first messages in a range of offsets, up to about [`GROUP_BATCH_BYTES`]. `retained` must have been read at the
-/// same snapshot as `statement`.
+/// Reads a topic partition's messages from the start of `offsets`, up to a total size of about [`GROUP_BATCH_BYTES`].
+/// `retained` is the partition's range of retained offsets, and must have been read at the snapshot of `statement`.
 pub async fn read_at(
     worker: &Worker,
     statement: &Arc<Statement>,

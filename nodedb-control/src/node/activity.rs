@@ -92,7 +92,7 @@ pub struct Activity {
 #[derive(Clone, Default)]
 pub struct Present {
     pub application: Arc<str>,
-    /// The statement that runs, or that ran last.
+    /// The text of the running statement, or of the last one if none is running.
     pub statement: Arc<str>,
     pub is_active: bool,
     pub statement_us: i64,

@@ -13,7 +13,8 @@ use tokio::sync::Notify;
 #[derive(Clone, Debug)]
 pub struct OperationTables {
     pub collections: Arc<[CollectionId]>,
-    /// Whether the operations reply before their writes are durable. This does not apply if several cores take part.
+    /// Whether the key operations reply before their writes are durable. This is ignored if the operations involve several
+    /// cores.
     pub is_lazy: bool,
 }
 
@@ -40,8 +41,8 @@ pub(crate) struct Batch {
     pub(crate) actor: ActorId,
     pub(crate) writes: bool,
     pub(crate) content: RefCell<Content>,
-    /// Wakes the task of the batch to check whether the batch can be sent. It is notified when the batch is full, or when
-    /// another batch has finished.
+    /// Wakes the batch's task, which then checks whether the batch can be sent. This happens when the batch is full, or
+    /// when another batch has finished.
     pub(crate) may_go: Notify,
 }
 

@@ -40,7 +40,8 @@ tokio::task_local! {
 }
 
 /// Runs a task that may serve a client. If the client's session is terminated, the task gets the grace period [`FAREWELL`]
-/// to finish, and is then dropped. So a client that stops reading cannot keep its locks, in any protocol (B2).
+/// to finish, and is then dropped. This keeps a client that stops reading from holding on to its locks, whatever its
+/// protocol (B2).
 pub(crate) async fn until_terminated(task: impl Future<Output = ()>) {
     let flag = Arc::new(Cancel::default());
     let overdue = async {
@@ -142,8 +143,8 @@ pub struct Deadline {
     /// The time at which the statement times out, in nanoseconds of the monotonic clock.
     pub deadline_ns: Option<u64>,
     pub runtime: Rc<dyn Runtime>,
-    /// The memory pool that the statement draws on, normally its role's share. A query that the client can pause gets only
-    /// a part of that share. `None` means that the memory is charged to the node itself.
+    /// The memory pool that the statement draws on, normally its role's share. A query that the client can pause, as in a
+    /// cursor, gets only a part of that share. `None` means that the memory is charged to the node itself.
     pub pool: Option<Arc<MemoryPool>>,
     /// The statement's span, if it is traced.
     pub trace: Option<Arc<Parent>>,
@@ -155,7 +156,8 @@ impl Deadline {
         node.account_in(self.pool.as_ref().unwrap_or(&node.memory))
     }
 
-    /// Returns the party, such as the login role, whose fair share of the node's resources the statement uses.
+    /// Returns the party that is charged for the statement's use of shared resources, such as its login role. Each party
+    /// gets a fair share.
     pub fn claimant(&self) -> Claimant {
         (self.pool.as_ref()).map_or(Claimant::Superuser, |pool| pool.claimant())
     }

@@ -23,8 +23,9 @@ pub trait Raft: Send + Sync {
     fn closed(&self) -> CommitTs;
     /// An upper bound for the timestamps of all Raft entries that were committed since this node started.
     fn ceiling(&self) -> CommitTs;
-    /// Waits until this follower has applied all commits that were acknowledged before the call, and gives a closed
-    /// timestamp that covers them. Fails with 57P03 after some seconds.
+    /// Waits until this follower has applied all commits that were acknowledged before the call. Returns a closed
+    /// timestamp, up to which the follower has applied everything, that includes these commits. Fails with 57P03 after a
+    /// timeout of some seconds.
     fn read_point(&self) -> BoxFuture<'_, Result<CommitTs>>;
     /// Compares the rows on every node with those on this node, the leader, and returns the differences.
     fn check(&self) -> BoxFuture<'_, Result<Vec<Difference>>>;
@@ -50,7 +51,8 @@ pub enum RowOwner {
     Row(CollectionId, i64),
 }
 
-/// The rows of the catalog by system collection and key, each with the timestamp of its commit and its owner.
+/// An overview of the catalog's rows. It maps a system collection and a key to the row's commit timestamp and the row's
+/// owner.
 pub type CatalogRows = BTreeMap<(CollectionId, i64), (i64, RowOwner)>;
 
 /// The control plane's cluster state. It exists only on a node that belongs to a cluster.

@@ -42,7 +42,7 @@ pub struct Progress {
     pub is_held: bool,
     pub is_dropped: bool,
     pub position: Position,
-    /// A lower bound for the catalog version with which the consumer reached `position`.
+    /// The consumer reached `position` using this version of the catalog or a newer one.
     pub catalog_version: u64,
     /// The commit timestamp stored in the consumer's row. It lags behind `position` while there are no events for the
     /// consumer.
@@ -101,7 +101,8 @@ impl Status {
         self.progress.send_modify(change);
     }
 
-    /// Records the outcome of a schedule's run or a consumer group's read: the number of events, or the failure.
+    /// Records the outcome of one run of a schedule, or of one read by a consumer group. `outcome` is the number of events,
+    /// or the failure.
     pub fn note(&self, outcome: std::result::Result<u64, &Failure>) {
         self.update(|progress| match outcome {
             Ok(events) => progress.events += events,
@@ -129,8 +130,8 @@ impl Status {
     /// Waits until the consumer has applied all commits up to `until` and uses the definitions of `catalog_version`. Fails
     /// with 55000 if the consumer is paused, stopped or dropped.
     ///
-    /// The version is needed because a schema change is published after its commit. The consumer can pass that commit while
-    /// it still has the old definitions.
+    /// The version is needed because a schema change reaches the catalog only after its commit. In between, the consumer
+    /// can move past that commit with the old definitions.
     pub async fn wait_for(&self, until: CommitTs, catalog_version: u64) -> Result<()> {
         let mut progress = self.progress.subscribe();
         self.wake();
@@ -157,24 +158,25 @@ impl Status {
     }
 }
 
-/// The counters through which consumers keep the cores from releasing WAL that they still need. They are shared with the
-/// cores.
+/// The counters through which consumers tell the cores how much of the WAL to keep. The control plane and the cores share
+/// them.
 pub struct LogHold {
     /// The number of bytes that all cores have written to the WAL since startup.
     pub logged: Arc<AtomicU64>,
-    /// The value that `logged` had at the oldest consumer position. It is 0 if that position is from before this startup,
-    /// and `u64::MAX` if no consumer needs the log.
+    /// The start of the WAL that consumers still need, as a value of the byte counter `logged`. It is 0 if the oldest
+    /// consumer position is from before this startup, and `u64::MAX` if no consumer needs the log.
     pub needed_from: Arc<AtomicU64>,
 }
 
-/// Samples of a commit timestamp and the number of WAL bytes written since startup, oldest first. A commit that is later
-/// than a sample's timestamp lies beyond that sample's byte count in the WAL.
+/// Samples that map commit timestamps to WAL positions, oldest first. A position is the number of WAL bytes written since
+/// startup. Every commit after a sample's timestamp is logged after that sample's position.
 #[derive(Default)]
 pub struct LogSamples(VecDeque<(CommitTs, u64)>);
 
 impl LogSamples {
-    /// Tells the cores how much WAL to keep for the oldest consumer position. `newest` must return a timestamp that is not
-    /// below any logged commit. `saved` returns a consumer's stored position, or `None` if it needs no log.
+    /// Tells the cores how much WAL to keep for the consumer that is furthest behind. `newest` must return a timestamp at
+    /// least as high as that of every logged commit. `saved` returns a consumer's stored position, or `None` if the
+    /// consumer needs no log.
     pub fn hold_log(
         &mut self,
         node: &super::Node,
@@ -310,7 +312,8 @@ pub const COLUMNS: [(&str, DataType); 12] = [
     ("dropped", DataType::Int8),
 ];
 
-/// The virtual table `ndb_consumers`. An error can quote rows, so a role sees only the consumers that it owns.
+/// The virtual table `ndb_consumers`. A role sees only the consumers that it owns, because their error messages can quote
+/// row values.
 pub struct ConsumerTable {
     pub sessions: Arc<Registry>,
     pub catalog: Arc<Snapshot>,

@@ -15,8 +15,8 @@ pub enum Details {
     Statement {
         /// The type OIDs of the statement's parameters.
         parameters: Vec<u32>,
-        /// The prefix `PREPARE … AS `, if the statement was prepared in SQL. The rest of the text is shared with the
-        /// statement.
+        /// The text `PREPARE … AS ` that precedes the statement, if it was prepared with SQL. The statement's own text is
+        /// stored separately, and shared with the statement.
         head: Option<String>,
     },
     Cursor {
@@ -38,7 +38,7 @@ struct Entry {
 #[derive(Clone, Default)]
 pub struct Listed(Arc<Mutex<BTreeMap<u64, Entry>>>);
 
-/// A handle that keeps a prepared statement or a cursor in its session's list until it is dropped.
+/// A handle that keeps a prepared statement or a cursor in its session's list. Dropping the handle removes the entry.
 pub struct Listing {
     list: Listed,
     number: u64,

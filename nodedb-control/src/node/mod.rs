@@ -76,8 +76,8 @@ pub struct NodeConfig {
     pub statement_memory_max: usize,
     /// The maximum number of bytes that all statements together may hold in memory.
     pub statements_memory_max: usize,
-    /// The size in bytes above which a `COPY` streams its rows to the cores while it is still reading. Each request to a
-    /// core then holds about half this size.
+    /// The size in bytes above which a `COPY` starts to stream its rows to the cores before its input has ended. Each
+    /// request to a core then holds about half this size.
     pub load_bytes_min: usize,
     pub logging: Logging,
 }
@@ -87,7 +87,8 @@ pub struct Node {
     pub config: NodeConfig,
     /// The memory pool of all statements.
     pub memory: Arc<MemoryPool>,
-    /// The part of the statements' memory pool that sessions may keep between statements.
+    /// The pool for memory that sessions keep between statements, such as prepared statements. It is a part of the memory
+    /// pool of all statements.
     pub kept: Arc<MemoryPool>,
     pub clock: Arc<Clock>,
     pub catalogs: Catalogs,
@@ -126,7 +127,8 @@ pub struct Node {
     pub files: OnceLock<Arc<dyn Files>>,
     /// The tracer, which the server sets at startup if it exports traces.
     pub tracer: OnceLock<Arc<Tracer>>,
-    /// Called when it is unknown whether a commit decision is durable. The process must not continue after that.
+    /// The handler for a fatal error. It is called when the node cannot tell whether a commit decision has reached the
+    /// disk. The process must not continue after that.
     pub fatal: Box<dyn Fn(&Failure) + Send + Sync>,
 }
 
@@ -267,7 +269,7 @@ impl Node {
         self.account_in(&self.memory.share_of(claimant))
     }
 
-    /// Creates a memory account that draws on `pool`, a part of the statements' memory.
+    /// Creates a memory account that draws on `pool`, which is a part of the memory pool of all statements.
     pub fn account_in(&self, pool: &Arc<MemoryPool>) -> Arc<MemoryAccount> {
         let most = pool.limit().min(self.config.statement_memory_max);
         Arc::new(MemoryAccount::of(pool.clone(), most))
@@ -295,13 +297,14 @@ pub struct WorkerState {
     pub slot: SnapshotSlot,
     pub runtime: Rc<dyn Runtime>,
     pub plans: PlanCache,
-    /// The plan cache for nested statements. It is separate because these plans have more privileges than their role, so a
-    /// client's statement must never hit one.
+    /// The plan cache for nested statements, such as constraint checks. Their plans carry extra privileges, so they are
+    /// cached separately where a client's statement can never use them.
     pub nested_plans: PlanCache,
     /// The cache of compiled routine bodies. It is stored as `Any` because its type is defined in the higher session layer.
     pub routines: std::cell::OnceCell<Box<dyn std::any::Any>>,
     pub batches: Batches,
-    /// The time in nanoseconds that computations have run on this worker since one of them last yielded to other tasks.
+    /// The time in nanoseconds that this worker has spent on computations since it last yielded from one to its other
+    /// tasks.
     pub computed_ns: std::cell::Cell<u64>,
     pub counted: statistics::Cache,
 }
@@ -357,13 +360,14 @@ impl Worker {
             .database(self.database(), &self.node.catalogs)
     }
 
-    /// Creates the statement for the server's own requests to the cores, which read at `snapshot`.
+    /// Creates the statement descriptor that the server's own requests to the cores carry. These requests read at
+    /// `snapshot`.
     pub fn system_statement(&self, snapshot: CommitTs) -> Arc<Statement> {
         self.statement_for(Claimant::Superuser, snapshot)
     }
 
-    /// Creates a statement without a session or a deadline, for requests to the cores. Its memory counts against the fair
-    /// share of `claimant`.
+    /// Creates a statement descriptor for requests to the cores that have no session and no deadline. Its memory counts
+    /// against the fair share of `claimant`.
     pub fn statement_for(&self, claimant: Claimant, snapshot: CommitTs) -> Arc<Statement> {
         Arc::new(Statement {
             session: SessionId(0),

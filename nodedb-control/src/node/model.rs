@@ -49,7 +49,7 @@ struct Item {
 #[derive(Default)]
 pub struct Embedder {
     client: Option<Box<dyn Client>>,
-    /// The delay before a retry that the endpoint's last response asked for.
+    /// How long to wait before a retry, as requested by the last response of the model's endpoint.
     pub retry_after: Duration,
     /// Whether the last call failed with an error that is probably temporary.
     pub is_unavailable: bool,

@@ -53,8 +53,8 @@ pub struct Publication {
     pub session: SessionId,
     /// Only listeners in this database get the notifications.
     pub database: DatabaseId,
-    /// The transaction's `LISTEN` and `UNLISTEN` changes. They are applied before the notifications are delivered, so the
-    /// session receives its own.
+    /// The transaction's `LISTEN` and `UNLISTEN` changes. They are applied first, so a session that listens and notifies in
+    /// one transaction receives its own notifications.
     pub subscriptions: Vec<(Arc<Listener>, Subscription)>,
     pub notifications: Vec<Arc<Notification>>,
 }
@@ -180,7 +180,8 @@ impl Listener {
         .await;
     }
 
-    /// Returns the error that terminates the session if it has had too many unread notifications, and `None` otherwise.
+    /// Returns an error if the listener has accumulated too many unread notifications, and `None` otherwise. The error
+    /// terminates the session.
     pub fn overflow(&self) -> Option<Failure> {
         locked(&self.inbox).has_overflowed.then(|| {
             let message = "terminating connection because it has too many unread notifications";
@@ -209,7 +210,8 @@ struct State {
 /// The notifications of a commit, and the signal that they are delivered.
 type Waiting = (Publication, oneshot::Sender<()>);
 
-/// A transaction's place in the order in which notifications are delivered. Dropping it without a commit publishes nothing.
+/// A transaction's place in the delivery order of notifications. If the ticket is dropped without a commit, nothing is
+/// published.
 pub struct Ticket<'q> {
     queue: &'q Queue,
     taken: CommitTs,
@@ -217,7 +219,8 @@ pub struct Ticket<'q> {
 }
 
 impl Queue {
-    /// Takes a ticket for a transaction that is about to commit. Call this before the commit gets its timestamp.
+    /// Reserves a place in the delivery order of notifications for a transaction that is about to commit. Call this before
+    /// the commit gets its timestamp.
     pub fn ticket(&self, clock: &Clock) -> Ticket<'_> {
         let mut state = locked(&self.state);
         let taken = clock.next();
@@ -334,8 +337,8 @@ impl State {
 }
 
 impl Ticket<'_> {
-    /// Publishes the notifications of a committed transaction. The returned receiver is ready once the listeners have them.
-    /// Delivery waits only for commits that began earlier.
+    /// Publishes the notifications of a committed transaction. The returned receiver completes once the notifications have
+    /// reached the listeners. Delivery waits only for commits that began earlier.
     pub fn commit(mut self, at: CommitTs, publication: Publication) -> oneshot::Receiver<()> {
         let (published, receiver) = oneshot::channel();
         self.is_committed = true;

@@ -186,7 +186,7 @@ impl Recalls {
         of.left = of.gap;
     }
 
-    /// Chooses the search effort that finds `k` rows with a mean recall of `target`.
+    /// Chooses how much effort a vector index search needs to find the `k` nearest rows with a mean recall of `target`.
     pub fn search(&self, kind: Kind, k: u64, target: f32) -> Search {
         let mut kinds = self.kinds();
         let Some(of) = kinds.measured.get_mut(&kind) else {
@@ -200,8 +200,8 @@ impl Recalls {
         }
     }
 
-    /// Returns the rows of `ndb_vector_recall`. There is one row for each query kind and selectivity class that has
-    /// samples. It shows the search effort for the most recent query of that kind.
+    /// Returns the rows of `ndb_vector_recall`. The samples are grouped by kind of query and by filter selectivity, and
+    /// each group gives one row. The row shows the search effort for the most recent query of its kind.
     pub(super) fn lines(&self) -> Vec<Line> {
         let mut lines = Vec::new();
         for (kind, of) in &self.kinds().measured {

@@ -49,7 +49,8 @@ pub struct Registered {
     _permit: Permit,
 }
 
-/// Returns the 53300 error for a client that has used up its share of `capacity` connections or sessions.
+/// Returns the 53300 error for a client that has used up its fair share of connections or sessions. `capacity` is the total
+/// that all clients share.
 pub fn too_many_clients(capacity: usize) -> Failure {
     let message = "sorry, too many clients already";
     Failure::new(SqlState::TooManyConnections, message).with_detail(share::exceeded(capacity))
@@ -60,8 +61,8 @@ impl Registry {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Registers a new session. A cancel request for it must present `secret`, and `activity` creates its activity record
-    /// from its id. Fails with 53300 if the claimant has used up its share of the sessions.
+    /// Registers a new session. `secret` is the key that a cancel request must present. `activity` builds the session's
+    /// activity record from the new session id. Fails with 53300 if `claimant` has used up its share of the sessions.
     pub fn enter(
         self: &Arc<Self>,
         claimant: Claimant,
@@ -119,7 +120,7 @@ impl Registry {
     }
 
     /// Terminates the sessions whose role or database was dropped, and the client sessions whose role may no longer log in.
-    /// A background job runs as an object's owner, and needs no `LOGIN`.
+    /// The sessions of background jobs need no `LOGIN`, because they run as the owner of an object.
     pub fn end_revoked(&self, catalog: &Snapshot) {
         self.end_those(|session| {
             let has_role = match session.origin.client {

@@ -13,7 +13,7 @@ use nodedb_types::CollectionId;
 
 use crate::catalog::consumer::Kind;
 
-/// The id that stands for all jobs where a consumer's id is expected.
+/// A special consumer id that means all jobs.
 pub(crate) const ALL: CollectionId = CollectionId(0);
 
 struct RestoredCopy {
@@ -38,7 +38,7 @@ impl HeldJobs {
         *self.copy() = Some(RestoredCopy { database, resumed });
     }
 
-    /// The id of the restored data directory, as long as its jobs are held.
+    /// Returns the id of the restored data directory while its background jobs are held back, and `None` otherwise.
     pub fn database(&self) -> Option<u64> {
         self.copy().as_ref().map(|copy| copy.database)
     }

@@ -68,14 +68,14 @@ pub struct Writes {
 }
 
 impl Writes {
-    /// Returns the serial number that the next transaction to end will get in this log of written keys.
+    /// Returns the next serial number in the log of written keys. A transaction gets its number when it ends.
     pub fn next(&self) -> u64 {
         let log = locked(&self.log);
         log.first + log.ended.len() as u64
     }
 
-    /// Returns the keys of `table` that were written by open transactions, or by ended transactions numbered `number` or
-    /// higher. `None` means that any key may have been written.
+    /// Returns the keys of `table` that recent transactions have written. This covers all open transactions, and the ended
+    /// ones whose serial number is `number` or higher. `None` means that any key may have been written.
     pub fn since(&self, number: u64, table: CollectionId) -> Keys {
         let log = locked(&self.log);
         let ended = log
@@ -154,7 +154,8 @@ impl Drop for Writing {
     }
 }
 
-/// What the server remembers about one subscription of a replica: which data it has sent, and how it read that data.
+/// The sync server's record of one subscription of a replica. It says which data was sent to the replica, and how that data
+/// was read.
 pub struct Copied {
     pub sent: Sent,
     pub table: Arc<Collection>,
@@ -168,7 +169,7 @@ pub struct Copied {
     pub cost_ns: u64,
 }
 
-/// The state of a replica that the server remembers after replying to a pull.
+/// What the sync server remembers about a replica after it has answered that replica's pull request.
 #[derive(Default)]
 pub struct Position {
     /// The value of [`Writes::next`] just before the pull took its snapshot.
@@ -186,8 +187,8 @@ impl Position {
     }
 }
 
-/// Identifies a stored position of a sync pull. The first field is the time it was stored, in microseconds since 1970. The
-/// second is a hash of the request and a random number.
+/// The key under which the sync server stores a replica's pull position. The first field is the time of storing, in
+/// microseconds since 1970. The second is a hash of the request and a random number.
 pub type PositionName = (u64, u128);
 
 #[derive(Default)]
@@ -209,7 +210,8 @@ impl Positions {
         Some(position)
     }
 
-    /// Stores a pull position, and evicts the oldest other positions to stay within `bytes_max`.
+    /// Stores a replica's position after a sync pull. It evicts the oldest of the other positions to keep the total size
+    /// within `bytes_max`.
     pub fn put(&self, name: PositionName, position: Position, bytes_max: usize) {
         let mut stored = locked(&self.0);
         while stored.bytes + position.bytes() > bytes_max

@@ -298,8 +298,8 @@ async fn content(
     Ok(rows)
 }
 
-/// Schedules a background task that soon seals the new audit log rows (adds them to the hash chain). Further calls until
-/// then share that task.
+/// Schedules a background task that will soon add the new audit log rows to the hash chain. If such a task is already
+/// scheduled, no second one is started.
 pub fn seal_soon(worker: &Rc<Worker>) {
     if worker.node.audit.is_due.swap(true, Ordering::SeqCst) {
         return;
@@ -336,8 +336,8 @@ pub async fn close(worker: &Worker) {
     }
 }
 
-/// Verifies the audit log by recomputing all hashes. Returns the last valid row, and the problem with the row after it, if
-/// any.
+/// Verifies the audit log by recomputing all hashes. Returns the last valid row. If an invalid row follows it, a
+/// description of the problem is returned too.
 pub async fn check(worker: &Worker) -> Result<(Last, Option<String>)> {
     let newest_number = async || Result::Ok(newest(worker).await?.map_or(0, |(number, _)| number));
     let (layout, mut last) = (layout(worker), Last::NONE);

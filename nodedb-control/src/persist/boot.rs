@@ -84,8 +84,8 @@ async fn make_system_collections(worker: &Worker, reports: &[CoreReport]) -> Res
     Ok(())
 }
 
-/// Reads the catalog of each database in `scope` from the system tables. If the roles or the list of databases were read,
-/// the result has at least one catalog.
+/// Reads the catalog of each database in `scope` from the system tables. If the scope includes the roles and the list of
+/// databases, the result has at least one catalog.
 pub(super) async fn read(worker: &Worker, scope: &Scope) -> Result<Vec<Snapshot>> {
     let (published, mut shared) = (worker.node.catalogs.shared(), Snapshot::default());
     if scope.has_shared() {
@@ -408,12 +408,13 @@ async fn reconcile_names(worker: &Worker, catalogs: &[Snapshot]) -> Result<()> {
     Ok(())
 }
 
-/// Allocates the next id of a kind. The counter is durable before the id is used, so no id is ever given to two objects.
+/// Allocates the next id from the counter named `kind`. The counter is made durable before the id is used, so no id is ever
+/// given to two objects.
 pub(crate) async fn next_id(worker: &Rc<Worker>, kind: &'static str, first: u32) -> Result<u32> {
     next_ids(worker, kind, first, 1).await
 }
 
-/// Durably allocates `count` consecutive ids of a kind, and returns the last of them.
+/// Durably allocates `count` consecutive ids from the counter named `kind`, and returns the last of them.
 pub(crate) async fn next_ids(
     worker: &Rc<Worker>,
     kind: &'static str,

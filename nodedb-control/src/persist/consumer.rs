@@ -78,22 +78,22 @@ impl Row {
 /// A change of a consumer's row.
 #[derive(Debug)]
 pub enum Edit {
-    /// Moves the position from `from` to `to`, and counts `letters` new dead letters. It changes nothing if the consumer is
-    /// paused or is not at `from`.
+    /// Moves the consumer's position from `from` to `to`, and adds `letters` to its count of dead letters. It changes
+    /// nothing if the consumer is paused or is not at `from`.
     Advance {
         from: Position,
         to: Position,
         letters: u32,
     },
     MoveTo(Position),
-    /// Raises entry number `offset` of the consumer's `offsets` to `to`, unless it is higher already. It also locks the
-    /// row.
+    /// Raises one entry of the `offsets` in the consumer's position to at least `to`. `offset` is the index of that entry.
+    /// This edit also locks the consumer's row.
     Raise {
         offset: usize,
         to: i64,
     },
     Pause(bool),
-    /// Subtracts this many deleted dead letters from the consumer's count.
+    /// Lowers the consumer's count of dead letters by this number, after they were deleted.
     Forget(u32),
 }
 

@@ -143,8 +143,8 @@ pub async fn has_catalog(cluster: &Cluster) -> bool {
     cluster.catalog_read_at.lock().await.is_some()
 }
 
-/// On a follower, waits a limited time for a catalog newer than `version`. This is needed because the cores apply a schema
-/// change, and refuse older plans, before the follower's catalog shows that change.
+/// On a follower, waits a limited time for a catalog newer than `version`. The cores apply a schema change before the
+/// follower's catalog shows it, and in between they refuse plans made with the old catalog.
 pub async fn later_catalog(worker: &Worker, version: u64) {
     let (catalog, runtime) = (&worker.catalog, &*worker.runtime);
     let changed = catalog.changed();
@@ -153,8 +153,8 @@ pub async fn later_catalog(worker: &Worker, version: u64) {
     }
 }
 
-/// Keeps advancing a follower's commit clock to the closed timestamp, up to which it has applied all commits. It runs for
-/// as long as the node is a follower.
+/// Keeps advancing a follower's commit clock to the closed timestamp, the point up to which the follower has applied all
+/// commits. It runs for as long as the node is a follower.
 pub async fn follow(worker: Rc<Worker>) {
     let Some(cluster) = worker.node.cluster() else {
         return;

@@ -33,8 +33,8 @@ pub(super) enum Scope {
         /// Whether a role or the list of databases has changed.
         shared: bool,
         databases: BTreeSet<DatabaseId>,
-        /// For each system collection, the keys of all rows of the changed `databases`. If `shared` is set, the keys for
-        /// the list of databases are included.
+        /// The keys of the catalog rows to read, by system collection. They cover all rows of the changed `databases`. If
+        /// `shared` is set, they also cover the list of databases.
         keys: BTreeMap<CollectionId, Vec<Value>>,
     },
 }
@@ -100,8 +100,8 @@ fn is_database(id: CollectionId, key: i64) -> bool {
     id == system::NAMESPACES && key as u32 == NamespaceId::DATABASE.0
 }
 
-/// Brings `rows` up to date, and returns the scope that covers the changed rows. It reads only the system collections for
-/// which `has_changed` returns true. After a failure, `rows` must be discarded.
+/// Updates `rows`, a follower's overview of the catalog rows, and returns the part of the catalog that must be read again.
+/// It reads only the system collections for which `has_changed` returns true. After a failure, `rows` must be discarded.
 pub(super) async fn of_changes(
     worker: &Worker,
     rows: &mut CatalogRows,

@@ -16,7 +16,7 @@ use crate::catalog::{database, system};
 use crate::node::Worker;
 use crate::shutdown;
 
-/// Reads every sequence in `scope` with its value state. It deletes orphaned rows that an interrupted schema change has
+/// Reads every sequence in `scope` with its stored position. It deletes orphaned rows that an interrupted schema change has
 /// left.
 pub(super) async fn read(
     worker: &Worker,
@@ -76,8 +76,8 @@ pub(super) async fn follow(worker: &Worker) -> Result<()> {
     Ok(())
 }
 
-/// Whether the sequence's values are durably reserved up to the call with the number `call`. It renews the reservation in
-/// the background when that is due.
+/// Whether the sequence values of all calls up to number `call` are durably reserved. If the reservation is running low,
+/// this also renews it in the background.
 pub(crate) fn is_covered(worker: &Rc<Worker>, sequence: &NodeSequence, call: u64) -> bool {
     let (is_covered, must_renew) = sequence.values.coverage(call);
     if must_renew {
@@ -91,7 +91,7 @@ pub(crate) fn is_covered(worker: &Rc<Worker>, sequence: &NodeSequence, call: u64
     is_covered
 }
 
-/// Waits until the sequence's values are durably reserved up to the call with the number `call`.
+/// Waits until the sequence values of all calls up to number `call` are durably reserved.
 pub(crate) async fn cover(worker: &Rc<Worker>, sequence: NodeSequence, call: u64) -> Result<()> {
     let own = worker.clone();
     // In its own task: the caller may be dropped, and the core writes the row anyway.

@@ -133,7 +133,8 @@ pub async fn write(worker: &Worker, collection: CollectionId, rows: Vec<RowWrite
     write_to(worker, ShardId::CATALOG, collection, rows).await
 }
 
-/// Changes rows on one shard of a system collection that is spread over the shards; durable when it returns.
+/// Applies row writes to one shard of a system collection whose rows are spread over all shards. The writes are durable
+/// when this returns.
 pub async fn write_to(
     worker: &Worker,
     shard: ShardId,

@@ -184,9 +184,10 @@ pub async fn get(
     Ok(entries)
 }
 
-/// Reads the first [`PAGE_ROWS`] rows of `sys.sync` whose keys begin with `prefix` and are greater than `after`. `keys` is
-/// `(prefix, after)`. It reads only shard 0, so it cannot list stamps (per-row merge metadata), which are spread over all
-/// shards.
+/// Reads one page of `sys.sync`. `keys` is `(prefix, after)`, and the page has the first [`PAGE_ROWS`] rows whose keys
+/// begin with `prefix` and are greater than `after`.
+///
+/// It reads only shard 0. So it cannot list the merge metadata of rows (stamps), which is spread over all shards.
 pub async fn page(
     worker: &Worker,
     statement: &Arc<Statement>,

@@ -15,8 +15,8 @@ use crate::transaction::StatementContext;
 use crate::transaction::sequence_calls::Calls;
 use crate::write;
 
-/// Runs a statement that takes advisory locks. If another session holds a lock, the statement aborts, waits for the
-/// lock and runs again. So all rows are buffered before the first is sent.
+/// Runs a statement that takes advisory locks. If another session holds one of them, the statement aborts, waits for the
+/// lock and runs again. Because of this retry, all rows are buffered before the first is sent.
 pub(super) async fn run_locking(
     session: &Session,
     mut context: StatementContext,

@@ -63,17 +63,17 @@ pub(super) struct Login {
     pub name: Arc<str>,
     /// Whether the node has opened the session for its own maintenance.
     pub is_of_node: bool,
-    /// The tables that statements may name in one of the node's maintenance sessions. See [`Session::of_owner`].
+    /// The tables that statements may use if this is a maintenance session of the node. See [`Session::of_owner`].
     pub tables: Vec<Arc<Collection>>,
     /// Whether the session has asked for `follower_reads`. It is then limited to what a follower can do, even on the
     /// leader.
     pub is_read_only: bool,
     /// Whether the session is permanently restricted to reads. See [`Session::confine`].
     pub is_confined: bool,
-    /// Whether a native client has declared that it has the session to itself. Only then may it begin and end transactions
-    /// with SQL statements.
+    /// Whether a client of the native protocol has declared that it is the only user of this session. Only then may it
+    /// begin and end transactions with SQL statements.
     pub is_exclusive: bool,
-    /// The number of async triggers that fired one another to cause this session's writes.
+    /// The length of the chain of async triggers that led to this session's writes, where each trigger fired the next.
     pub event_depth: u8,
 }
 

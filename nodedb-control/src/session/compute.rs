@@ -83,13 +83,14 @@ impl Session {
         }
     }
 
-    /// Resets the time spent on preparing, so that it does not count towards the next statement's timeout.
+    /// Discards the time that the session has spent on preparing statements, so that it does not count towards the next
+    /// statement's timeout.
     pub fn forget_preparing(&self) {
         self.preparing.ns.set(0);
     }
 
-    /// Runs a step of preparing a statement on another thread. Its time counts towards the statement's timeout. The memory
-    /// that it has allocated stays charged until the returned charge is dropped.
+    /// Runs one step of statement preparation on another thread. The time counts towards the statement's timeout. The
+    /// memory that `work` has allocated stays charged until the returned charge is dropped.
     pub async fn prepare_aside<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -133,7 +134,7 @@ impl Session {
         Ok(all)
     }
 
-    /// Prepares a client's text of at most one statement; `None` when it holds none.
+    /// Prepares SQL text from a client. The text may hold at most one statement. Returns `None` if it holds none.
     pub async fn prepare_client_text(
         &self,
         text: &str,
@@ -177,8 +178,8 @@ impl Session {
         prepared.inspect_err(|f| self.activity().failed(&parsed.text, f))
     }
 
-    /// Prepares `part` with the same declared parameters as the prepared statement `of`. `part` is either a piece of that
-    /// statement or all of it.
+    /// Prepares `part`, which is a piece of the prepared statement `of` or the whole of it. It gets the same declared
+    /// parameters as `of`.
     pub async fn prepare_part(&self, part: &Arc<Parsed>, of: &Prepared) -> Result<Rc<Prepared>> {
         let prepared = self.prepare_declared(part, of.declared()).await?;
         match prepared.variable_uses() == of.variable_uses() {
@@ -309,8 +310,8 @@ impl<'a> Planner<'a> {
         self.plan(environment).await
     }
 
-    /// Plans one part of a statement with writes in its `WITH` clause. `at` selects one of these writes, or the main
-    /// statement after them.
+    /// Plans one part of a statement that has writes in its `WITH` clause. `at` is the index of the part: the writes come
+    /// first, and the main statement is last.
     pub async fn plan_part(&self, at: usize, environment: &Environment) -> Result<Plan> {
         let part = move |bound: &Bound, parameters: &[Value], environment: &Environment| {
             bound.instantiate_part(at, parameters, environment)

@@ -434,8 +434,8 @@ impl CopyIn {
         self.send_full().await
     }
 
-    /// Adds a row, moving its column values out of `values`. `line` is the row's line in the input. An inner error concerns
-    /// only this row, which is skipped.
+    /// Adds a row to the `COPY`, moving its column values out of `values`. `line` is the row's line number in the input.
+    /// `Ok(Err(_))` means that only this row failed and was skipped.
     pub async fn push(
         &mut self,
         values: &mut [Value],

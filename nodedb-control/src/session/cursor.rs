@@ -194,8 +194,8 @@ pub(super) struct Named {
 }
 
 impl Named {
-    /// Closes the cursors that end with the transaction. Cursors `WITH HOLD` stay open, unless this transaction declared
-    /// them and was rolled back (`undoes`).
+    /// Closes the session's cursors at the end of a transaction. Cursors `WITH HOLD` stay open, except those that a rolled
+    /// back transaction has declared. `undoes` is true for a rollback.
     pub fn end_transaction(&mut self, undoes: bool) {
         self.cursors.retain(|_, cursor| {
             let is_new = cursor.declared_in.take().is_some();

@@ -125,8 +125,8 @@ impl Session {
         )
     }
 
-    /// If the client is `pg_dump`, warns it about the objects that its dump will leave out. `pg_dump` triggers this by
-    /// calling `set_config` once, when it connects.
+    /// If the client is `pg_dump`, warns it about the objects that its dump will leave out. This runs when `pg_dump` calls
+    /// `set_config`, which it does once after connecting.
     pub(super) fn warn_of_incomplete_dump(&self) {
         if self
             .settings

@@ -340,8 +340,8 @@ fn padded_row_bytes(columns: &[ResultColumn]) -> usize {
     columns.iter().map(length).sum()
 }
 
-/// Reserves the memory to pad the `CHAR(n)` values of one row that a write returns. This happens before the write runs,
-/// because the rows are padded after the commit, when the statement must no longer fail.
+/// Reserves the memory for padding the `CHAR(n)` values in one row that a write returns. Call it before the write runs. The
+/// padding happens after the commit, when it is too late for the statement to fail.
 pub(super) fn reserve_padding(
     session: &super::Session,
     columns: &[ResultColumn],

@@ -44,8 +44,8 @@ pub(super) struct Inner {
     pub is_isolated: Cell<bool>,
     pub notices: Rc<Notices>,
     pub tracing: super::trace::Tracing,
-    /// The row that records the schedule run in progress. The session keeps a copy until the row is committed, so that it
-    /// can insert the row again after a rollback.
+    /// The write that records the running execution of a schedule. The session keeps it until it is committed, so that the
+    /// row can be inserted again after a rollback.
     pub claim: RefCell<Option<nodedb_bridge::plan::RowWrite>>,
     pub model_calls: Cell<super::routine::embed::Calls>,
 }
@@ -60,7 +60,7 @@ struct RoutineLevel {
     position: Option<Rc<dyn Fn() -> String>>,
 }
 
-/// A guard that counts one routine as running until it is dropped.
+/// A guard for one running routine call. The call counts towards the session's nesting depth until the guard is dropped.
 #[must_use]
 pub(super) struct Nested {
     inner: Rc<Inner>,
@@ -120,14 +120,16 @@ impl Inner {
         Ok(level.account.clone())
     }
 
-    /// Sets the callback that describes the current position in the innermost routine, for error contexts.
+    /// Sets the callback that describes where the innermost routine is currently executing. The description appears in the
+    /// context of errors.
     pub fn set_position(&self, position: Rc<dyn Fn() -> String>) {
         if let Some(level) = self.levels.borrow_mut().last_mut() {
             level.position = Some(position);
         }
     }
 
-    /// Returns the current positions in the routines that enclose the innermost one, from the inside out.
+    /// Describes where each calling routine is currently executing, from the innermost caller to the outermost. The
+    /// innermost routine itself is left out.
     pub fn outer_positions(&self) -> Vec<String> {
         let levels = self.levels.borrow();
         let outer = levels.iter().rev().skip(1);
@@ -201,8 +203,8 @@ impl Session {
         Ok(())
     }
 
-    /// Runs `work` in the session's transaction, or in a new one if there is none. The second argument of `work` says
-    /// whether it may commit.
+    /// Runs `work` in the session's transaction, or in a new one if there is none. `work` receives a flag that says whether
+    /// it may commit.
     pub async fn in_transaction<T>(
         &mut self,
         deadline: &Deadline,

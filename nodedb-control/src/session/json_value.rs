@@ -9,10 +9,11 @@ use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
 /// Converts the JSON text of a parameter to a value of `data_type`. The text must be valid JSON without surrounding
-/// whitespace. The function takes text, because parsed JSON would have rounded long numbers.
+/// whitespace. The function takes text, because parsing the JSON first would round long numbers.
 ///
-/// A string or a number is read as a literal of the type, so a string for `jsonb` is JSON text. A JSON array becomes a
-/// vector, an array or a document, and an object becomes a row or a document. Fails with 42804 for any other type.
+/// A JSON string or number is read as a literal of the type. So the content of a string for `jsonb` is parsed as JSON. A
+/// JSON array becomes a vector, an array or a document, and an object becomes a row or a document. Fails with 42804 for any
+/// other type.
 pub fn parameter(json: &str, data_type: &DataType) -> Result<Value> {
     match data_type {
         DataType::Array(element) if json.starts_with('[') => array(json, *element, parameter),

@@ -38,7 +38,8 @@ pub(super) struct Kept {
     pub counted: Counted,
 }
 
-/// A guard that counts one paused query against the session's limit until it is dropped.
+/// A guard for a query that is paused in a cursor or a portal. The query counts against the session's limit of paused
+/// queries until the guard is dropped.
 pub struct Paused {
     _memory: Charge,
 }

@@ -16,7 +16,8 @@ use crate::transaction::SchemaVersions;
 use crate::write::batch::{Kind, Outcome};
 use crate::write::key_operation;
 
-/// The tables that key operations work on, with the privileges of the session's role on them.
+/// The tables that key operations, such as Redis commands, work on. It also records the privileges that the session's role
+/// has on them.
 #[derive(Clone)]
 pub struct Tables {
     catalog_version: u64,
@@ -36,7 +37,7 @@ impl Tables {
     }
 }
 
-/// The definition that key operations expect of a table: its name, columns and primary key.
+/// The name, columns and primary key that a table must have for key operations, such as Redis commands, to use it.
 pub struct Shape {
     pub name: RelationName,
     pub columns: &'static [(&'static str, DataType)],
@@ -45,7 +46,7 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// Looks up the table with this shape's name. Returns it only if it has the expected columns and no constraints.
+    /// Looks up the table with the expected name. Returns it only if it also has the expected columns and no constraints.
     pub fn find<'c>(&self, catalog: &'c Snapshot) -> Option<&'c Arc<Collection>> {
         let table = catalog.collection(&self.name);
         table.filter(|table| check(table, self).is_ok())
@@ -120,7 +121,8 @@ impl Session {
         }))
     }
 
-    /// Assigns a key operation to the shard that owns its rows. `key` is the encoded key of its row in the first table.
+    /// Assigns a key operation to the shard that owns its rows. `key` is the encoded key of the operation's row in the
+    /// first of `tables`.
     pub fn placed(
         &self,
         tables: &Tables,
@@ -134,8 +136,9 @@ impl Session {
         }
     }
 
-    /// Runs key operations in a batch shared with other sessions. Their writes are not atomic as a group. Returns `None` if
-    /// they must run separately. `bytes` is the size of their requests.
+    /// Runs key operations in a batch shared with other sessions. Their writes are not atomic as a group. `bytes` is the
+    /// size of their requests. Returns `None` if the operations cannot join a batch, and the caller must then run them
+    /// separately.
     pub async fn run_in_batch(
         &self,
         tables: &Tables,
@@ -179,7 +182,7 @@ impl Session {
         Some(outcomes)
     }
 
-    /// Runs key operations that write and need not be atomic as a group. Returns the result of each.
+    /// Runs key operations that write, without making them atomic as a group. Returns the result of each operation.
     pub async fn run_operations_apart(
         &self,
         tables: &Tables,

@@ -56,8 +56,9 @@ impl Session {
         Ok(session)
     }
 
-    /// Allows a session from [`Session::of_owner`] to use an additional table. The session sees all rows of `table` if that
-    /// table has the same owner as the first table, or a foreign key to the first table. Otherwise normal privileges apply.
+    /// Allows a session from [`Session::of_owner`] to use `table` in addition to its original table. The session sees all
+    /// rows of `table` if both tables have the same owner, or if `table` has a foreign key to the original. Otherwise
+    /// normal privileges apply.
     pub fn include(&mut self, table: &Arc<Collection>) {
         let tables = &mut self.login.tables;
         if !tables.is_empty() && tables.iter().all(|known| known.name != table.name) {
@@ -109,8 +110,8 @@ impl Session {
         }
     }
 
-    /// Fails for a statement that uses an object which `trusted_owners` (42501) or `restrict_nonsystem_relation_kind` (55000)
-    /// forbids. Imports and dumps use these settings.
+    /// Fails if a statement uses an object that the session's settings forbid. The error is 42501 for `trusted_owners`, and
+    /// 55000 for `restrict_nonsystem_relation_kind`. Imports and dumps use these settings.
     pub(super) fn check_objects(&self, bound: &Bound) -> Result<()> {
         if self.info.trusted_owners.is_some() {
             self.catalog().check_trusted(&self.info, bound.owners())?;

@@ -148,8 +148,8 @@ struct Preparing {
 }
 
 impl Session {
-    /// Creates a session without checking the role's `CONNECT` privilege. It is for work that a table's definition causes,
-    /// such as an async trigger.
+    /// Creates a session without checking the role's `CONNECT` privilege. It is for background work that a table's
+    /// definition sets off, such as an async trigger.
     pub fn without_connect_check<'a>(
         worker: &Rc<Worker>,
         origin: Origin,
@@ -235,8 +235,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Called when input from the client arrives. If the last statement queried all cores, the next one probably will too,
-    /// so this wakes the cores in advance. They are woken only once, even if the input arrives in several pieces.
+    /// Wakes the cores in advance if the last statement queried all of them, because the next one probably will too. Call
+    /// it when input from the client arrives. The cores are woken only once, even if the input arrives in several pieces.
     pub fn expect(&self) {
         if self.asked_all.take() {
             self.worker.dispatcher.wake_ahead();
@@ -656,7 +656,8 @@ impl Session {
             && (!shows_settings || prepared.settings_version == self.settings_version)
     }
 
-    /// Fails with 40001 in a transaction that cannot see the rows of one of the collections.
+    /// Fails with 40001 if a schema change has rewritten or populated one of the statement's tables since the transaction
+    /// took its snapshot. The snapshot cannot see those rows.
     pub fn check_filled(&self, bound: &Bound) -> Result<()> {
         match self.transaction() {
             Some(transaction) => transaction.check_filled(bound.schema_versions()),
@@ -664,7 +665,8 @@ impl Session {
         }
     }
 
-    /// The statement as prepared for the newest catalog. 0A000 when its result would change shape.
+    /// Returns the statement prepared for the newest catalog, preparing it again if needed. Fails with 0A000 if its
+    /// parameters or result columns would change.
     pub async fn current(&self, prepared: Rc<Prepared>) -> Result<Rc<Prepared>> {
         if self.is_current(&prepared) || matches!(prepared.kind, Kind::Utility) {
             return Ok(prepared);
@@ -807,7 +809,8 @@ impl Session {
         })
     }
 
-    /// What a statement's values depend on besides its parameters.
+    /// Builds the environment for one execution of a statement: the inputs besides its parameters, such as the current
+    /// time.
     pub fn environment(&self) -> Environment {
         let mut environment = self.worker.environment(&self.info);
         self.confine_sessions(&mut environment.sessions);

@@ -7,8 +7,8 @@ use crate::catalog::policy_changes::Epoch;
 use crate::node::cancel::Deadline;
 use crate::transaction::{SchemaVersions, StatementContext};
 
-/// Records the current value of the counter of row policy changes (the policy epoch). Call it before a plan is checked
-/// against the catalog.
+/// Saves the current policy epoch (a counter of row policy changes) in the session. Call it before checking a plan against
+/// the catalog.
 pub(super) fn note_policies(session: &Session) {
     session
         .preparing
@@ -16,8 +16,8 @@ pub(super) fn note_policies(session: &Session) {
         .set(session.worker.node.policy_changes.epoch());
 }
 
-/// Creates the statement context for running a plan. The context carries the policy epoch that `note_policies` recorded
-/// before the plan was checked, so later changes of row policies are detected.
+/// Creates the statement context for running a plan. The context can detect row policy changes made since the last call of
+/// `note_policies`.
 pub(super) fn planned_context(
     session: &Session,
     tables: SchemaVersions,
@@ -28,8 +28,8 @@ pub(super) fn planned_context(
     context
 }
 
-/// Returns whether a commit has changed the row policies of `tables` since the policy epoch `seen`. If so, first waits
-/// until the change is visible in the catalog.
+/// Returns whether the row policies of `tables` have changed since `seen`, an earlier value of the policy change counter.
+/// If they have, waits until the change is visible in the catalog before returning.
 pub(super) async fn wait_for_policies(
     session: &Session,
     seen: Epoch,

@@ -128,8 +128,9 @@ impl Session {
         Box::pin(async move { Session::change(&worker, tag, &deadline, is_loading, whole).await })
     }
 
-    /// Whether the session is loading a dump, which is assumed if a superuser has turned `check_function_bodies` off. Size
-    /// and time limits for definitions are then raised, so that a definition close to a limit can still be restored (C1).
+    /// Whether the session is loading a dump. That is assumed if a superuser has turned `check_function_bodies` off. While
+    /// a dump loads, the size and time limits for definitions are raised, so that definitions near a limit can be restored
+    /// (C1).
     pub(super) fn is_loading(&self) -> bool {
         self.settings
             .get("check_function_bodies")
@@ -137,8 +138,8 @@ impl Session {
             && self.who().is_superuser
     }
 
-    /// Runs a schema change in a separate task, so that it reaches an end even if the client disconnects. If the statement
-    /// is cancelled, times out or is dropped, the task gets a request to stop, which it may ignore.
+    /// Runs a schema change in a separate task, so that a client disconnect cannot leave it half done. If the statement is
+    /// cancelled, times out or is dropped, the task is asked to stop, but may ignore the request.
     pub(super) async fn change<T>(
         worker: &Rc<Worker>,
         tag: &'static str,

@@ -23,7 +23,8 @@ use crate::node::cancel::Deadline;
 use crate::transaction::routine_calls::{Invocation, Returned};
 use crate::transaction::{Command, StatementContext};
 
-/// The statements and functions of change streams, topics, consumers, schedules and sync.
+/// The interface through which a session runs the statements and functions of change streams, topics, consumers, schedules
+/// and sync.
 pub trait Services: Sync {
     /// Returns the parameter types of a statement. `hints` are the types that the client has declared.
     fn parameters(
@@ -35,7 +36,8 @@ pub trait Services: Sync {
     /// Returns the result columns of a statement, or `None` if it returns no rows.
     fn columns(&self, statement: &Statement) -> Result<Option<Arc<[ResultColumn]>>>;
 
-    /// Runs a statement. The session has checked that its role and transaction mode allow this kind of statement.
+    /// Runs a statement. The session has already checked that the current role and transaction mode allow this kind of
+    /// statement.
     fn run<'a>(
         &self,
         session: &'a mut Session,
@@ -44,7 +46,7 @@ pub trait Services: Sync {
         deadline: Deadline,
     ) -> LocalBoxFuture<'a, Result<Execution>>;
 
-    /// Runs a built-in function. `reading` is the calling statement's command, which determines the snapshot that it reads.
+    /// Runs a built-in function. `reading` identifies the calling statement and its snapshot.
     fn call<'a>(
         &self,
         session: &'a mut Session,
@@ -79,22 +81,24 @@ impl Session {
         self.login.id
     }
 
-    /// The state of the node's row policies just before the last prepared statement was checked against the catalog.
+    /// Returns the policy epoch (a counter of row policy changes) that the session saved just before it last checked a
+    /// prepared statement against the catalog.
     pub fn policy_epoch(&self) -> Epoch {
         self.preparing.policies.get()
     }
 
-    /// The number of async triggers that have led to this session's writes. It is 0 for a client.
+    /// Returns the length of the chain of async triggers that led to this session's writes. It is 0 for a client's session.
     pub fn event_depth(&self) -> u8 {
         self.login.event_depth
     }
 
-    /// Sets the number of async triggers that have led to this session's writes. The events of its commits carry it.
+    /// Sets the length of the chain of async triggers that led to this session's writes. The events of the session's
+    /// commits carry this number.
     pub fn set_event_depth(&mut self, depth: u8) {
         self.login.event_depth = depth;
     }
 
-    /// The span that the session's work is recorded under, if it is traced.
+    /// Returns the tracing span under which the session's work is recorded, or `None` if the work is not traced.
     pub fn current_span(&self) -> Option<SpanContext> {
         self.inner.tracing.current().map(|span| span.context)
     }
@@ -104,16 +108,17 @@ impl Session {
         self.inner.tracing.set_current(Some(span));
     }
 
-    /// Creates a statement context that can write in the open transaction. It always begins a new command, even inside a
-    /// non-volatile function.
+    /// Creates a statement context that can write in the open transaction. The context always gets a new command number,
+    /// even inside a non-volatile function.
     pub fn writing_context(&self, deadline: &Deadline) -> Result<StatementContext> {
         let mut context = self.statement_context([].into(), deadline);
         context.command = Some(context.require_command()?.again().at_newest());
         Ok(context)
     }
 
-    /// Runs the statement of a schedule in the open transaction, which has inserted the run's row `claim`. Returns the
-    /// command tag. A transaction is open afterwards, even if the statement has ended the first one.
+    /// Runs a scheduled statement in the open transaction, and returns its command tag. `claim` is the row that records
+    /// this run of the schedule; the transaction has already inserted it. If the statement ends the transaction, a new one
+    /// is open on return.
     pub async fn run_scheduled(&mut self, parsed: &Arc<Parsed>, claim: RowWrite) -> Result<String> {
         let (prepared, none) = (self.prepare(parsed, &[]).await?, Arc::default());
         if !prepared.parameters.is_empty() {
@@ -144,8 +149,8 @@ impl Session {
         Ok(tag)
     }
 
-    /// Called after a procedure has ended its transaction. If a rollback has undone the row that records the schedule's
-    /// run, inserts the row again in the next transaction.
+    /// Inserts the row that records a schedule's run again, if a rollback has undone it. Called in the new transaction
+    /// after a scheduled procedure has committed or rolled back.
     pub(super) async fn renew_claim(&self, is_committed: bool) -> Result<()> {
         let Some(claim) = self.inner.claim.take().filter(|_| !is_committed) else {
             return Ok(());

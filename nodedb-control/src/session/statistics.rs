@@ -57,8 +57,8 @@ impl Counted {
         }
     }
 
-    /// Counts one commit in the statistics, after a statement has succeeded and left no transaction open. Counts nothing if
-    /// the statement itself ended a transaction.
+    /// Counts a successful autocommit statement as one commit in the statistics. Counts nothing if the statement itself
+    /// ended a transaction.
     pub fn succeed_alone(&mut self) {
         if !self.has_ended {
             self.end_transaction(true);
@@ -66,8 +66,8 @@ impl Counted {
         self.has_ended = false;
     }
 
-    /// Counts one rollback in the statistics, after a statement has failed and left no transaction open. Counts nothing if
-    /// the statement itself ended a transaction.
+    /// Counts a failed autocommit statement as one rollback in the statistics. Counts nothing if the statement itself ended
+    /// a transaction.
     pub fn fail_alone(&mut self) {
         if !self.has_ended {
             self.end_transaction(false);

@@ -78,8 +78,8 @@ impl Session {
         Some(span)
     }
 
-    /// Begins a tracing span, if it is sampled, for work that is not an SQL statement, such as the commit at the end of a
-    /// request.
+    /// Begins a tracing span for work that is not an SQL statement, such as the commit at the end of a request. Returns
+    /// `None` if the work is not sampled.
     pub(super) fn trace_command(&self, name: &str) -> Option<Span> {
         let tracer = self.worker.node.tracer.get()?;
         self.begin_span(tracer, None, || name.to_owned())

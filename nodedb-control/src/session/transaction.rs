@@ -105,8 +105,8 @@ impl Session {
         self.block.transaction.as_ref()
     }
 
-    /// Whether the statements of one query text must run as one transaction. That is so if there are several, and one of
-    /// them writes, locks, begins or ends a transaction, or is like `SET LOCAL`.
+    /// Whether the statements of a multi-statement query must run as one transaction. They must if any of them writes,
+    /// takes locks, begins or ends a transaction, or has a transaction-scoped effect, as `SET LOCAL` has.
     pub fn are_together(all: &[std::sync::Arc<Parsed>]) -> bool {
         all.len() > 1 && all.iter().any(|p| p.acts() || p.has_local_effect())
     }
@@ -355,8 +355,8 @@ impl Session {
         self.leave(true);
     }
 
-    /// Makes the current value of a setting outlast the transaction. It discards the old value that an earlier `SET LOCAL`
-    /// saved for restoring.
+    /// Makes the current value of a setting last beyond the end of the transaction, even if an earlier `SET LOCAL` had
+    /// changed the setting.
     pub(super) fn set_for_good(&mut self, name: &str) {
         let local = &mut self.block.local;
         local.retain(|(known, _)| !known.eq_ignore_ascii_case(name));
@@ -732,7 +732,7 @@ impl Session {
         Ok(())
     }
 
-    /// Fails with 0A000 if this node is a follower. `what` names the command in the message.
+    /// Fails with 0A000 if this node is a follower in a cluster. `what` names the command in the error message.
     pub fn check_leading(&self, what: &str) -> Result<()> {
         match self.worker.node.is_following() {
             true => Err(Failure::unsupported(format!("{what} on a follower"))

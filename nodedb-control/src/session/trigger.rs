@@ -26,8 +26,8 @@ use crate::write::trigger::{Transitions, for_statement};
 type Truncated = Vec<(Arc<Collection>, Arc<Triggers>, Option<RoleId>)>;
 
 impl Session {
-    /// Runs a `TRUNCATE` between the `BEFORE` and the `AFTER` triggers of its tables, in one transaction. The tables are
-    /// locked first, so the triggers are the latest ones, and see every row that is going to be deleted.
+    /// Runs a `TRUNCATE` with its `BEFORE` and `AFTER` triggers, in one transaction. It locks the tables first, so that the
+    /// trigger definitions are current and the triggers see every row that will be deleted.
     pub(super) async fn truncate(
         &mut self,
         statement: SchemaStatement,
@@ -158,8 +158,8 @@ impl Session {
     }
 }
 
-/// Fails with 0A000 if the table has a trigger for one of `events`. Used by write paths that cannot fire triggers; `way`
-/// names the path.
+/// Fails with 0A000 if the table has a trigger for one of `events`. Called by operations that write rows but cannot fire
+/// triggers. `way` names the operation.
 pub(super) fn refuse(table: &Collection, events: &[Event], way: &str) -> Result<()> {
     let mut triggers = table.triggers.iter();
     let Some(trigger) =

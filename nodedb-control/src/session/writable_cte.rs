@@ -60,8 +60,8 @@ impl Parts for Planned<'_> {
     }
 }
 
-/// Checks a statement whose `WITH` clause writes or whose subqueries lock rows. Fails in a read-only transaction, or if
-/// the statement takes advisory locks.
+/// Checks that a statement with a data-modifying `WITH` clause or row-locking subqueries is allowed. Fails if the
+/// transaction is read-only, or if the statement takes advisory locks.
 pub(super) fn check_parts(session: &Session, bound: &Bound, writes: &[Command]) -> Result<()> {
     let mut commands = std::iter::once(bound.command()).chain(writes.iter().copied());
     let write = commands.find(|command| *command != Command::Select);
@@ -74,8 +74,8 @@ pub(super) fn check_parts(session: &Session, bound: &Bound, writes: &[Command]) 
     Ok(())
 }
 
-/// Runs a statement whose `WITH` clause writes or whose subqueries lock rows. `writes` are the commands of the parts
-/// that run before the main one.
+/// Runs a statement with a data-modifying `WITH` clause or row-locking subqueries. `writes` gives the kind of each
+/// sub-statement that runs before the main one, such as `INSERT`.
 pub(super) async fn run_writable_cte(
     session: &Session,
     bound: &Arc<Bound>,

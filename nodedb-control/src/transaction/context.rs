@@ -22,7 +22,7 @@ use crate::catalog::policy_changes::Epoch;
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
 
-/// Collections that a statement names, each with the schema version it was prepared for.
+/// The collections that a statement uses, each with the schema version that it had when the statement was prepared.
 pub type SchemaVersions = Arc<[(CollectionId, SchemaVersion)]>;
 
 /// No collection has this version.
@@ -44,11 +44,12 @@ pub struct StatementContext {
     pub schema_versions: SchemaVersions,
     /// The version of the catalog that the statement was planned for.
     pub catalog_version: u64,
-    /// The value of the counter of row policy changes when the statement's plan was checked against the catalog.
+    /// The policy epoch (a counter of row policy changes) at the time when the statement's plan was checked against the
+    /// catalog.
     pub policies: Epoch,
     /// A flag that is set when the statement broadcasts a query to all cores.
     pub asked_all: Rc<Cell<bool>>,
-    /// The statement's command within its transaction. `None` outside of a transaction.
+    /// The statement's transaction and its command number in that transaction. `None` outside of a transaction.
     pub command: Option<Command>,
     pub lock_timeouts: LockTimeouts,
     /// The accuracy that the statement's nearest-neighbour searches must have.
@@ -59,7 +60,8 @@ pub struct StatementContext {
     pub shared: Option<Rc<dyn Any>>,
     /// The state of the statement's calls to sequence functions. `None` if it calls none.
     pub(crate) sequences: Option<Arc<Calls>>,
-    /// The channel for calling routines. Set if the session serves such calls while the statement runs.
+    /// The channel through which the statement asks its session to run routines. `None` if the session does not accept such
+    /// calls from this statement.
     pub routines: Option<RoutineCalls>,
     /// The session's advisory locks.
     pub locks: Arc<SessionLocks>,
@@ -81,14 +83,15 @@ impl StatementContext {
         (self.depth > 0).then_some(self.info.role)
     }
 
-    /// Returns the channel for calling routines. Fails with 0A000 if the session does not serve calls for this statement.
+    /// Returns the channel through which the statement asks its session to run routines. Fails with 0A000 if the statement
+    /// has no such channel.
     pub(crate) fn require_routines(&self) -> Result<&RoutineCalls> {
         let routines = self.routines.as_ref();
         routines.ok_or_else(|| Failure::unsupported("calling a routine in this statement"))
     }
 
     /// Returns a context that sees the writes of the routines called so far. If those routines have run statements, the
-    /// context gets a new command. Otherwise it is returned unchanged.
+    /// result has a new command number. Otherwise it is this context.
     pub(crate) fn after_routines(&self) -> Cow<'_, StatementContext> {
         match (&self.routines, &self.command) {
             (Some(routines), Some(command)) if routines.have_passed(command) => {
@@ -106,8 +109,8 @@ impl StatementContext {
         self.command.as_ref()?.reads()
     }
 
-    /// Begins a read at the current snapshot. Returns the statement data for requests to the cores, and a guard that keeps
-    /// the snapshot's row versions readable.
+    /// Begins a read at the current MVCC snapshot. Returns the statement description to send to the cores, and a guard that
+    /// keeps the snapshot's row versions from being freed.
     pub fn snapshot(
         &self,
     ) -> (
@@ -135,8 +138,8 @@ impl StatementContext {
         (statement, guard)
     }
 
-    /// Builds the statement data for requests that write by key. Such a write reads the newest row versions, so it holds no
-    /// snapshot.
+    /// Builds the statement description to send to the cores with a write by key. Such a write reads the newest row
+    /// versions, so it holds no snapshot.
     pub(crate) fn write_statement(&self) -> Arc<Statement> {
         self.worker.statement(
             self.session,
@@ -148,8 +151,8 @@ impl StatementContext {
         )
     }
 
-    /// Builds the statement data for requests that write inside a transaction. The data carries the transaction's snapshot
-    /// if all statements share one, and the current commit clock time otherwise.
+    /// Builds the statement description to send to the cores with a write inside a transaction. Its snapshot is the
+    /// transaction's, if the transaction keeps a single one. Otherwise it is the current time of the commit clock.
     pub(crate) fn within_statement(&self) -> Arc<Statement> {
         let transaction_ref = self.command.as_ref().map(|command| match &self.routines {
             Some(routines) if routines.have_passed(command) => command.renumbered(),
@@ -189,8 +192,8 @@ impl StatementContext {
         changes.has_changed(self.policies, self.tables())
     }
 
-    /// Fails with 40001 (retry) if row policies have changed since the statement was planned. This is an early check: the
-    /// cores would report the same error later, for a read begun with [`StatementContext::snapshot`].
+    /// Fails with 40001 (retry) if row policies have changed since the statement was planned. This only detects the change
+    /// early: the cores would reject a read begun with [`StatementContext::snapshot`] with the same error.
     pub(crate) fn check_policies(&self) -> Result<()> {
         let message = "the row policies have changed since the statement was planned";
         match self.has_old_policies() {

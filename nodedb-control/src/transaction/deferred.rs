@@ -23,7 +23,7 @@ pub trait DeferredCheck {
     /// The approximate memory of the queued check, in bytes.
     fn bytes(&self) -> usize;
 
-    /// Whether the check is a trigger, and so needs the channel for calling routines.
+    /// Whether the deferred check is a trigger call, which needs a channel to the session to run its function.
     fn calls_routine(&self) -> bool {
         false
     }
@@ -59,10 +59,11 @@ struct Entry {
 /// The deferred checks of a transaction.
 #[derive(Default)]
 pub struct Deferred {
-    /// The keys that the transaction has written in synced tables. Replicas' pull requests read these keys again after the
-    /// transaction has ended.
+    /// The keys that the transaction has written in synced tables. After the transaction has ended, sync replicas read
+    /// these keys again when they pull changes.
     pub(super) synced: RefCell<Option<crate::node::sync::Writing>>,
-    /// The innermost running trigger, if it is on a table of a sync subscription.
+    /// The innermost trigger that is running. `None` if there is none, or if its table does not belong to a sync
+    /// subscription.
     pub(crate) firing: RefCell<Option<nodedb_sync::Trigger>>,
     pub replay: super::replay::Replay,
     entries: RefCell<Vec<Entry>>,
@@ -154,8 +155,8 @@ impl Deferred {
         }
     }
 
-    /// Rolls back the statements numbered `from` and later. Removes the checks that they queued, and marks the checks that
-    /// passed during them as pending again.
+    /// Undoes the effects of the statements numbered `from` and later on the deferred checks. Checks that they queued are
+    /// removed. Checks that passed during those statements become pending again.
     pub(super) fn undo(&self, from: CommandNumber) {
         let mut entries = self.entries.borrow_mut();
         entries.retain(|entry| entry.command < from);
@@ -186,7 +187,8 @@ impl Deferred {
             .any(|(_, id)| *id == table)
     }
 
-    /// Forgets the writes noted for a table. Used after a rewrite, whose copied rows produce no events for async triggers.
+    /// Forgets that the transaction has written to `table`, so that no async trigger events count as pending for it. Used
+    /// after a table rewrite, because copied rows fire no async triggers.
     pub(crate) fn forget_writes(&self, table: CollectionId) {
         self.async_writes
             .borrow_mut()

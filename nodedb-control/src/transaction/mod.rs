@@ -194,7 +194,7 @@ impl Transaction {
         }
     }
 
-    /// Marks tables as in use, so that routines cannot change their definitions until the returned value is dropped.
+    /// Marks tables as in use until the returned value is dropped. Routines cannot alter a table that is in use.
     #[must_use]
     pub(crate) fn use_tables(
         &self,
@@ -207,7 +207,7 @@ impl Transaction {
         tables
     }
 
-    /// Whether any table is in use by a statement of this transaction that is waiting for a routine to return.
+    /// Whether a statement of this transaction still has tables in use while it waits for a routine to return.
     pub fn has_tables_in_use(&self) -> bool {
         let all = self.in_use.borrow();
         all.iter()
@@ -252,13 +252,13 @@ impl Transaction {
         self.advisory.borrow_mut().extend(locks);
     }
 
-    /// Records that the transaction has written a row of the audit log, which must be sealed after the commit.
+    /// Records that the transaction has written an audit log row, so that the audit log is sealed after the commit.
     pub fn note_audited(&self) {
         self.is_audited.set(true);
     }
 
-    /// Records that the transaction has written these keys of a synced table. Replicas' pull requests read these keys again
-    /// after the transaction has ended.
+    /// Records that the transaction has written these keys of a synced table. After the transaction has ended, sync
+    /// replicas read these keys again when they pull changes.
     pub(crate) fn note_synced(&self, table: CollectionId, keys: sync::Keys) {
         let mut synced = self.deferred.synced.borrow_mut();
         let writing =
@@ -433,9 +433,8 @@ impl Transaction {
         self.worker.dispatcher.owners(shards.iter().copied())
     }
 
-    /// Rolls back the statement for which `point` was created, and all later statements. `point` must have been created
-    /// before that statement wrote anything, because the cores keep earlier row versions only for a savepoint or a
-    /// [`Cursor`].
+    /// Rolls back the statement that `point` belongs to, and all later statements. Create `point` before the statement
+    /// writes anything: without a savepoint or a [`Cursor`], the cores do not keep the earlier row versions.
     pub(crate) async fn undo(&self, point: &Cursor, keeps_locks: bool) -> Result<()> {
         self.undo_from(point.command, keeps_locks).await
     }
@@ -680,9 +679,11 @@ impl Command {
         (is_serializable && !self.is_newest).then_some(&self.transaction.reads)
     }
 
-    /// Whether all rows visible to this command are guaranteed to satisfy the foreign keys. There is no guarantee with an
-    /// older snapshot, which may predate a foreign key or still show references to a row that the transaction has deleted.
-    /// There is also none if the transaction's own writes may be unchecked.
+    /// Whether all rows visible to this command are guaranteed to satisfy the foreign keys.
+    ///
+    /// Returns false if the command may read an older snapshot. Such a snapshot may predate a foreign key, or show
+    /// references to a row that the transaction has deleted. Also returns false if the transaction may have writes of its
+    /// own that are not checked yet.
     pub(crate) fn sees_foreign_keys_hold(&self) -> bool {
         self.snapshot.is_none()
             && self.transaction.isolation() == Isolation::ReadCommitted
@@ -710,8 +711,8 @@ impl Command {
         }
     }
 
-    /// Fails with 40001 if the command is about to change a row version that is newer than the transaction's snapshot.
-    /// Applies only if the command reads the latest committed data while the transaction keeps a single snapshot.
+    /// Fails with 40001 if any of `rows` was changed after the transaction took its snapshot. The check applies only to a
+    /// command that reads the latest committed data in a transaction that keeps a single snapshot.
     pub(super) fn check_seen(&self, rows: &[StagedRow]) -> Result<()> {
         if !self.is_newest || !self.transaction_ref.keeps_snapshot {
             return Ok(());
@@ -729,9 +730,9 @@ impl Command {
 
     /// Chooses the error for a duplicate key that another transaction inserted after this one took its snapshot.
     ///
-    /// Returns 40001 if the statement has an `ON CONFLICT` on the violated constraint (one of `arbiters`), or if a
-    /// serializable transaction has read the table without seeing the row. In those cases 23505 would be inconsistent.
-    /// Otherwise returns the 23505 error.
+    /// Normally returns the 23505 error. Returns 40001 in two cases, where 23505 would be inconsistent. Either the
+    /// statement has an `ON CONFLICT` on the violated constraint (one of `arbiters`), or the transaction is serializable
+    /// and has read the table without seeing the row.
     pub(super) fn unseen_duplicate(&self, failure: Failure, arbiters: &[String]) -> Failure {
         let object = failure.object();
         let is_arbiter = object
@@ -772,7 +773,7 @@ impl Command {
         }
     }
 
-    /// Begins a new command of the same transaction to take this one's place, at a new snapshot.
+    /// Begins a new command in the same transaction, for a retry of this one at a new snapshot.
     pub fn again(&self) -> Command {
         self.transaction.command(self.lock_timeouts)
     }

@@ -96,8 +96,8 @@ impl Outbox {
         self.0.borrow().is_none()
     }
 
-    /// Queues notifications for the commit. `command` must not be lower than in an earlier call. Fails with 54000 beyond
-    /// the limit for notifications, and with 53200 if memory is short.
+    /// Queues notifications to be sent at the commit. `command` must not decrease from call to call. Fails with 54000 if
+    /// the limit for notifications is exceeded, and with 53200 if memory is short.
     pub fn notify(
         &self,
         command: CommandNumber,
@@ -178,8 +178,8 @@ impl Outbox {
     }
 }
 
-/// The notifications from the `pg_notify` calls of one statement, which may come from any thread. They are added to the
-/// transaction when the statement succeeds. Holds `None` if this kind of statement cannot send notifications.
+/// Collects the notifications of one statement's `pg_notify` calls, from any thread. They are added to the transaction when
+/// the statement succeeds. Holds `None` if this kind of statement cannot send notifications.
 #[derive(Default)]
 pub struct StatementNotifications(Mutex<Option<Distinct>>);
 

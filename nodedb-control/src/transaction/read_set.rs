@@ -74,8 +74,8 @@ impl All {
 }
 
 impl Reads {
-    /// Charges the memory of further reads to `account`. A read that does not fit is recorded as a read of its whole
-    /// collection.
+    /// Charges the memory for recording further reads to `account`. If a read would exceed the memory limit, it is recorded
+    /// as a read of its whole collection.
     pub fn charge_to(&self, account: Arc<MemoryAccount>) {
         let mut all = self.0.borrow_mut();
         all.memory = Some(Charge::new(account.clone()));
@@ -119,7 +119,8 @@ impl Reads {
             || all.sets.iter().any(|query| query.collection == collection)
     }
 
-    /// Forgets the reads of a collection whose creation was rolled back. No other transaction has seen it.
+    /// Removes a collection from the read set after its creation was rolled back. That is safe because no other transaction
+    /// has seen the collection.
     pub fn forget(&self, collection: CollectionId) {
         let mut all = self.0.borrow_mut();
         all.keys.remove(&collection);
@@ -127,7 +128,8 @@ impl Reads {
         all.sets.retain(|query| query.collection != collection);
     }
 
-    /// Replaces each recorded query that used a dropped index by a read of its whole collection.
+    /// Finds the queries in the read set that used a dropped index, and records each as a read of its whole collection
+    /// instead.
     pub fn widen_without(&self, is_gone: impl Fn(IndexId) -> bool) {
         let all = &mut *self.0.borrow_mut();
         let is_lost =
@@ -138,8 +140,8 @@ impl Reads {
         all.whole.extend(lost.map(|query| query.collection));
     }
 
-    /// Replaces the recorded queries on a collection by a read of the whole collection. Used when new columns of the
-    /// collection were rolled back.
+    /// Records a read of the whole collection in place of the individual queries on it. Used after a rollback has removed
+    /// newly added columns from the collection.
     pub fn widen(&self, collection: CollectionId) {
         let all = &mut *self.0.borrow_mut();
         let lost = all

@@ -24,15 +24,15 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Postpones the insert of a unique index entry until all of a replica's changes are applied. Used in a relaxed replay,
-    /// which checks constraints only at its end.
+    /// Postpones the insert of a unique index entry until all changes from a sync replica are applied. Used when those
+    /// changes are applied with constraint checks postponed to the end (a relaxed replay).
     pub fn postpone(&self, command: CommandNumber, entry: Entry, insert: RowWrite) {
         let mut all = self.postponed.borrow_mut();
         all.entry(entry).or_default().push((command, Some(insert)));
     }
 
-    /// Cancels the postponed insert of a unique index entry. Returns false if none is postponed, which means that the entry
-    /// is in the index.
+    /// Cancels the postponed insert of a unique index entry. Returns false if the insert was not postponed, in which case
+    /// the entry is already in the index.
     pub fn withdraw(&self, command: CommandNumber, entry: impl FnOnce() -> Entry) -> bool {
         if !self.is_relaxed.get() {
             return false;
@@ -46,8 +46,8 @@ impl Replay {
         }
     }
 
-    /// Ends a relaxed replay, which applies a replica's changes with constraint checks postponed. Returns the postponed
-    /// inserts of unique index entries, grouped by table and index.
+    /// Stops postponing constraint checks for the changes from a sync replica. Returns the postponed inserts of unique
+    /// index entries, grouped by table and index.
     pub fn finish(&self) -> BTreeMap<(CollectionId, IndexId), Vec<RowWrite>> {
         self.is_relaxed.set(false);
         let mut all = BTreeMap::<_, Vec<_>>::new();

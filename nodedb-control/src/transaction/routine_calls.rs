@@ -79,7 +79,7 @@ impl TransitionTable {
 pub enum Returned {
     Value(Value),
     Set(Vec<Value>),
-    /// A set of rows that a task produces on demand.
+    /// The rows of a set-returning routine, produced on demand by a separate task.
     Pieces(Pieces),
     /// The row that a trigger's function has returned, with a value for each column of the table.
     Trigger(Option<Vec<Value>>),
@@ -236,7 +236,8 @@ impl RoutineCalls {
         returned.ok_or_else(|| Failure::internal("a call without a result"))
     }
 
-    /// Returns the port through which a statement's expressions call routines. For `role`, see [`Invocation::role`].
+    /// Returns the interface through which a statement's expressions call routines. The routines run as `role`; see
+    /// [`Invocation::role`].
     pub(crate) fn port(&self, role: Option<RoleId>) -> Arc<dyn Routines> {
         if role.is_none() {
             return self.port.clone();
@@ -245,7 +246,7 @@ impl RoutineCalls {
         Arc::new(Port { sender, role })
     }
 
-    /// Makes the statement read with `command`, and thus at its snapshot, from now on. The non-volatile functions that the
+    /// Sets the command, and thus the snapshot, with which the statement reads from now on. Non-volatile functions that the
     /// statement calls use the same command.
     pub(crate) fn read_as(&self, command: Command) {
         let cursor = command.cursor();

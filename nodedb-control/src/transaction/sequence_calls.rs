@@ -71,7 +71,7 @@ pub enum Mode {
     /// A read-only session on a follower. Locks and notifications are refused, because they would not reach the sessions on
     /// the leader.
     FollowerReads,
-    /// A read-only session that must have no effect on other sessions. Locks and notifications are refused.
+    /// A read-only session that must have no effect on other sessions. It may not take locks or send notifications.
     Confined,
 }
 
@@ -80,7 +80,8 @@ impl Mode {
         matches!(self, Mode::ReadWrite | Mode::ReadOnly)
     }
 
-    /// The 25006 error for a command that would affect other sessions, which this mode forbids. `what` names the command.
+    /// Creates the 25006 error for a command that this mode forbids because it would affect other sessions. `what` names
+    /// the command.
     pub fn refusal(self, what: &str) -> Failure {
         let session = match self {
             Mode::FollowerReads => "a session with follower_reads",
@@ -236,8 +237,8 @@ impl Calls {
         self.lock().iter().any(|used| used.is_set)
     }
 
-    /// Puts back the sequence values that the statement has taken, before a retry. Skips a sequence from which another
-    /// statement has taken values since.
+    /// Undoes the statement's `nextval` calls before a retry, so that their values can be used again. A sequence is skipped
+    /// if another statement has taken values from it since.
     pub fn give_back(&self) {
         self.locks.begin_again();
         self.notifications.take();

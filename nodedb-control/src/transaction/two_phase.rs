@@ -78,8 +78,8 @@ pub(crate) async fn commit(
 /// Commits an open transaction whose rows are already on the cores, and returns the commit timestamp. `shards` must be
 /// ascending. `check` is the read set of a serializable transaction.
 ///
-/// If `is_small` is set and there is no `check`, the deciding core prepares last and logs its rows together with the commit
-/// decision.
+/// If `is_small` is set and there is no `check`, the core that logs the commit decision prepares last. It then logs its
+/// rows together with the decision.
 pub(super) async fn end(
     context: StatementContext,
     txn: TxnId,

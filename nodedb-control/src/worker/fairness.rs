@@ -21,10 +21,12 @@ const DEBT_NS_MAX: u64 = 50_000_000;
 /// A pause lasts as long as the debt divided by this.
 const DEBT_PER_PAUSE: u64 = 8;
 
-/// The fair scheduling state of one worker: the time that each role has overused, and the tasks of paused roles.
+/// The fair scheduling state of one worker. It tracks how much worker time each role has overused, and holds the tasks of
+/// roles that are paused for it.
 #[derive(Default)]
 pub(super) struct Fairness {
-    /// The role of the task that is being polled. `None` for superusers, the node, and clients before their login.
+    /// The role of the task that is being polled. `None` if the task works for a superuser, for the node itself, or for a
+    /// client that has not logged in.
     pub role: Cell<Option<RoleId>>,
     /// For each role with a debt, the time at which it is paid off.
     paid_at_ns: RefCell<BTreeMap<RoleId, u64>>,

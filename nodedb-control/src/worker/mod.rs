@@ -26,7 +26,7 @@ pub use pump::pump;
 
 pub use nodedb_types::limits::STACK_BYTES;
 
-/// [`Runtime`] over the present thread's local Tokio runtime.
+/// An implementation of [`Runtime`] that uses the current thread's local Tokio runtime.
 pub struct TokioRuntime {
     time: Arc<dyn TimeSource>,
     polls: Arc<Polls>,

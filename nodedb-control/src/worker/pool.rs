@@ -35,15 +35,16 @@ pub type Job = Box<dyn FnOnce(Rc<Worker>) -> LocalBoxFuture<'static, ()> + Send>
 /// The settings that control how workers communicate with the cores.
 #[derive(Clone, Copy, Debug)]
 pub struct PoolConfig {
-    /// The maximum number of reply streams that a worker may have open with one core. It is the capacity of the doorbell
-    /// ring.
+    /// The maximum number of reply streams that a worker may have open with one core. It is also the capacity of the ring
+    /// through which the core signals replies (the doorbell ring).
     pub streams_max: usize,
     /// How long an idle worker polls before it parks, in nanoseconds. It is 0 on machines with few processors.
     pub spin_ns: u64,
-    /// Whether data plane cores that receive a request at the same time are kept on separate CPUs. Set when the machine has
-    /// exactly one CPU for each core.
+    /// Whether to keep the threads of cores on separate CPUs when they receive a request at the same time. Set when the
+    /// machine has exactly one CPU for each core thread.
     pub spreads: bool,
-    /// The number of event workers. They get the last ends of the rings.
+    /// The number of workers that run background jobs and consumers (event workers). They are the last workers in the list
+    /// passed to `start`; the others answer clients.
     pub event_workers: usize,
 }
 
@@ -54,9 +55,10 @@ struct Member {
 
 /// Counts sessions and other jobs.
 struct Load {
-    /// Those of one worker.
+    /// The number of sessions and other jobs on this worker.
     jobs: AtomicUsize,
-    /// Those of all workers. No worker ends before it is 0, because a job of another may wait for one of its commits.
+    /// The number of sessions and other jobs on all workers. No worker exits until this count is 0, because a job on one
+    /// worker may be waiting for a commit on another.
     all: watch::Sender<usize>,
 }
 
@@ -99,8 +101,8 @@ pub struct Threads {
     node: Arc<Node>,
 }
 
-/// Starts one worker thread for each element of `ends`, which holds that worker's ends of the rings to the cores. Panics if
-/// `config` leaves no control worker.
+/// Starts one worker thread for each element of `ends`. Each element holds one worker's endpoints of its queues to the
+/// cores. Panics if `config` leaves no control worker.
 pub fn start(
     ends: Vec<WorkerEnds>,
     node: &Arc<Node>,

@@ -23,11 +23,11 @@ impl AsRawFd for Watched {
     }
 }
 
-/// Wakes a worker's tasks when the cores signal replies (ring a doorbell). Runs until the future is dropped. When idle, it
-/// polls for `spin_ns` before it sleeps, and lets the worker's sockets and other tasks run between polls.
+/// Wakes a worker's tasks when the cores signal that replies are ready. Runs until the future is dropped. When idle, it
+/// polls for `spin_ns` before it sleeps. The worker's sockets and other tasks are served between polls.
 ///
-/// On the first worker, `upcalls` has one ring per core, and each message from these rings is passed to `on_upcall`. Fails
-/// if Tokio cannot watch the eventfd.
+/// On the first worker, it also passes each message that a core sends through `upcalls` (one ring per core) to `on_upcall`.
+/// Fails if Tokio cannot watch the eventfd.
 pub async fn pump(
     mut bells: Pump,
     mut upcalls: Vec<rtrb::Consumer<Upcall>>,

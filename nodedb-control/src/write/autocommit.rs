@@ -10,8 +10,8 @@ use super::pause;
 use crate::node::Counters;
 use crate::transaction::{Command, StatementContext, Transaction};
 
-/// Runs `statement` in a transaction of its own and commits if it succeeds. A deadlock victim runs again; the last argument
-/// of `statement` is the number of earlier runs.
+/// Runs `statement` in a transaction of its own and commits if it succeeds. If the transaction is chosen as a deadlock
+/// victim, `statement` is retried. Its last argument is the number of earlier attempts.
 pub(super) async fn run<T>(
     context: &StatementContext,
     isolation: Isolation,

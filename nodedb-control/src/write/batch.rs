@@ -54,8 +54,10 @@ impl Drop for Sent<'_> {
 }
 
 impl Batches {
-    /// Adds a client's key operations to a batch. The client must have the privileges for them and must not be in a
-    /// transaction. Writes are not atomic as a group. `bytes` is the size of the requests.
+    /// Adds a client's key operations to a batch that is shared with other clients. The writes are not atomic as a group.
+    /// `bytes` is the size of the client's requests.
+    ///
+    /// The client must have the privileges for the operations, and must not be in a transaction.
     pub fn add(
         &self,
         kind: Kind<'_>,

@@ -24,8 +24,8 @@ pub(super) async fn proposed(
     encoded(context, checks, Checked::Proposed, rows).await
 }
 
-/// Checks the existing rows that an upsert conflicts with against row policies and the check options of views. This happens
-/// before any expression of the upsert sees those rows.
+/// Checks row policies and view check options on the existing rows that an upsert conflicts with. This happens before any
+/// expression of the upsert sees those rows.
 pub(super) async fn conflicting(
     context: &StatementContext,
     checks: &CheckQueries,
@@ -38,7 +38,7 @@ pub(super) async fn conflicting(
     Ok(())
 }
 
-/// Checks the rows that a command is about to stage against row policies and the check options of views.
+/// Checks row policies and view check options on a command's rows, before the rows are sent to their cores.
 pub(super) async fn staged(
     context: &StatementContext,
     checks: &CheckQueries,

@@ -27,8 +27,8 @@ const CHANGES_AT_A_TIME: usize = 1024;
 /// The time, the commit and the role at which a version begins or ends.
 type Edge = [Value; 3];
 
-/// Records the changes of one write in the history of a system-versioned table, and does nothing for other tables. For a
-/// system-versioned table, `changes` has the values of all columns.
+/// Records the changes of one write in the history of a system-versioned table. `changes` must hold the values of all
+/// columns. Does nothing if the table is not system-versioned.
 pub(super) async fn record(
     context: &StatementContext,
     command: &Command,

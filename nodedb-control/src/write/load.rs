@@ -66,8 +66,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// Begins a bulk load. Returns `None` if the table's constraints need all rows at once. Fails with 40001 (retry) if the
-    /// catalog has changed since `context` was made.
+    /// Begins a bulk load. Returns `None` if the table has constraints that cannot be checked while rows are still
+    /// arriving. Fails with 40001 (retry) if the catalog has changed since `context` was made.
     pub async fn begin(
         context: &StatementContext,
         table: &Arc<Collection>,
@@ -174,8 +174,7 @@ impl Load {
         self.targets[target].shards[usize::from(shard.0)].push(row);
     }
 
-    /// Sends each of the load's buffers that holds enough rows for a full request. Waits while a core has too many requests
-    /// in flight.
+    /// Sends the load's full row buffers to their cores. Waits while a core has too many requests in flight.
     pub async fn send_full(&mut self) -> Result<()> {
         let request_bytes = self.context.worker.node.config.load_bytes_min / 2;
         let mut is_sent = false;

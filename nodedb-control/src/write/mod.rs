@@ -161,7 +161,7 @@ async fn enter(context: &StatementContext, plan: &WritePlan) -> Result<()> {
     Ok(())
 }
 
-/// Runs a nested write as a complete statement, with its own retries and constraint checks.
+/// A `Writer` that runs each nested write as a complete statement, with its own retries and constraint checks.
 pub struct WholeStatement;
 
 impl Writer for WholeStatement {

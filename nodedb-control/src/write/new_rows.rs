@@ -33,8 +33,10 @@ pub(super) struct NewRows {
 }
 
 impl NewRows {
-    /// Collects the unique indexes and foreign keys that a load into a locked table must maintain. Returns `None` if the
-    /// table references itself, writes to a sync outbox, or has an exclusion constraint or a deferrable unique constraint.
+    /// Collects the unique indexes and foreign keys that a bulk load must maintain. The table must be locked.
+    ///
+    /// Returns `None` if the table references itself, has an exclusion constraint or a deferrable unique constraint, or
+    /// records its writes in a sync outbox.
     pub fn new(catalog: &Snapshot, collection: &Arc<Collection>) -> Option<NewRows> {
         let indexes = || catalog.indexes_of(collection.id);
         if collection.references.iter().any(|r| r.to == collection.id)
@@ -68,7 +70,7 @@ impl NewRows {
         Ok(())
     }
 
-    /// Locks the rows that the collected foreign key values reference, except for deferred foreign keys. Fails with 23503
+    /// Locks the rows referenced by the foreign key values collected so far. Skips deferred foreign keys. Fails with 23503
     /// if a referenced row does not exist.
     pub async fn check_references(
         &mut self,

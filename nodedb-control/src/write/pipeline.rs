@@ -32,7 +32,8 @@ use crate::execute::nested::Writer;
 use crate::transaction::counting::CountedWrite;
 use crate::transaction::{Command, StatementContext};
 
-/// Whether a write needs any stage of the pipeline besides the write stage itself.
+/// Whether a write needs the full write pipeline, for example for constraints or triggers. If false, it is enough to write
+/// the rows.
 pub(super) fn is_needed(plan: &WritePlan) -> bool {
     plan.is_tracked()
         || plan.triggers.is_some()
@@ -77,18 +78,18 @@ pub(super) async fn run(
     .await
 }
 
-/// The place where the write stage computes new rows from existing ones: on the core, or in the control plane.
+/// Selects where a write computes new rows from existing ones: on the core, or in the control plane.
 #[derive(Clone, Copy)]
 pub(super) enum Form {
-    /// The core that owns the row computes a write by key from the newest row version. The control plane never sees the
-    /// values.
+    /// The core that owns the row computes the new row from the newest version. Applies to writes by key. The control plane
+    /// never sees the values.
     InPlace,
     /// The control plane computes the new rows, from the versions that the statement's snapshot shows.
     Tracked,
 }
 
-/// The queue of a statement's writes that are waiting for stages 3 to 6 of the write pipeline: constraints, sync, audit and
-/// `AFTER` triggers.
+/// The queue of a statement's writes that still need their constraint checks, sync and audit records, and `AFTER` triggers
+/// (stages 3 to 6 of the write pipeline).
 #[derive(Default)]
 pub(super) struct Pipeline {
     queue: VecDeque<Written>,

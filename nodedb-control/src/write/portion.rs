@@ -11,8 +11,10 @@ use crate::transaction::{Command, StatementContext};
 /// Values that one `INSERT` has, unless a single row has more.
 const VALUES_AT_A_TIME: usize = 2048;
 
-/// Inserts the remainders of the rows that `FOR PORTION OF` has changed: the parts of their periods before and after the
-/// portion. The inserts fire triggers and are checked by constraints. They add no new data, so they need no privilege.
+/// Inserts the leftover rows of an update or delete with `FOR PORTION OF`. They cover the parts of each changed row's
+/// period before and after the portion.
+///
+/// The inserts fire triggers and are checked by constraints. They add no new data, so they need no privilege.
 pub(super) async fn insert_remainders(
     context: &StatementContext,
     command: &Command,

@@ -54,8 +54,8 @@ async fn rows(context: &StatementContext, command: Command, plan: &LockPlan) -> 
     }
 }
 
-/// Runs a row-locking query as part of a larger statement, at that statement's snapshot. If a row has changed since, it
-/// fails with an error that restarts the whole statement.
+/// Runs a row-locking query as part of a larger statement, at that statement's snapshot. If a row has changed since the
+/// snapshot, the query fails with an error that restarts the whole statement.
 pub(super) async fn part(
     context: &StatementContext,
     command: &Command,

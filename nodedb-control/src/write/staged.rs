@@ -27,7 +27,8 @@ use crate::transaction::{Command, Cursor, StatementContext};
 /// Runs of a statement without a pause between them.
 const QUICK_TRIES: u32 = 3;
 
-/// The maximum number of retries of a statement with `ON CONFLICT` that fails on a concurrently inserted unique key.
+/// The maximum number of times that an `ON CONFLICT` statement is retried because another transaction has concurrently
+/// inserted the same unique key.
 pub(crate) const CONFLICT_TRIES: u32 = 3;
 
 /// Whether the error is a unique violation against a row that is not visible in the transaction's snapshot.
@@ -329,7 +330,8 @@ async fn write_system_part(
     Ok(written.await?.1)
 }
 
-/// Stages rows on the cores that own them. The rows were computed from the versions that the statement has read.
+/// Sends computed rows to the cores that own them, as uncommitted writes. The rows were computed from the row versions that
+/// the statement has read.
 pub(crate) async fn stage(
     context: &StatementContext,
     command: &Command,

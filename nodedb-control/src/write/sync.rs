@@ -37,7 +37,8 @@ pub struct LocalWrite {
     pub statement: Option<u32>,
 }
 
-/// A guard that marks writes in the sync outbox as made by a trigger, until it is dropped.
+/// A guard that is held while a trigger runs. Writes that enter the sync outbox during that time are marked as made by the
+/// trigger.
 pub(super) struct Firing {
     transaction: Rc<Transaction>,
     outer: Option<Trigger>,
@@ -70,7 +71,7 @@ pub(super) fn is_pulled(context: &StatementContext, table: &Collection) -> bool 
     context.actor == ActorId::SYSTEM && table.properties.subscribed.is_some()
 }
 
-/// Writes rows of `sys.sync`, each key at most once.
+/// Writes rows to the system table `sys.sync`. No two of `rows` may have the same key.
 pub async fn put(context: &StatementContext, command: &Command, rows: Vec<RowWrite>) -> Result<()> {
     for rows in into_requests(rows, write_bytes) {
         if !rows.is_empty() {
@@ -277,7 +278,7 @@ async fn stamp(
     put(context, command, inserts.collect::<Result<_>>()?).await
 }
 
-/// A value as a JSON string in the text format, or null.
+/// Converts a value to a JSON string that holds its text format. NULL becomes JSON `null`.
 pub fn as_text(value: &Value) -> serde_json::Value {
     (!value.is_null()).then(|| formatted(value)).into()
 }

@@ -50,7 +50,8 @@ fn advance(topic: &Collection, partition: u16, by: Partition) -> Result<RowWrite
     )
 }
 
-/// Appends the topic messages that the caller's transaction has queued. The transaction must commit next.
+/// Appends the messages that the caller's transaction has queued to their topics. The caller must commit the transaction
+/// right afterwards.
 pub(crate) async fn append(context: &StatementContext) -> Result<()> {
     let transaction = &context.require_command()?.transaction;
     for (id, messages) in transaction.deferred.messages.take() {

@@ -34,8 +34,8 @@ pub(super) struct Written {
     pub watched: Arc<[usize]>,
     /// The old and new values of the changed rows. Empty if no column is tracked.
     pub changes: Vec<Change>,
-    /// The boundaries between writes that were merged to fire their triggers together. Each entry is the index in `changes`
-    /// at which the next write begins.
+    /// The indexes in `changes` at which the second and later writes begin, if several writes were merged into this one.
+    /// Writes are merged so that their triggers fire together.
     pub merged_at: Vec<usize>,
     /// Whether the entries of the unique indexes are already written.
     pub is_indexed: bool,
@@ -183,7 +183,8 @@ pub(super) async fn lock_read(
     }
 }
 
-/// Computes the rows to stage for a list of writes by key. It first reads the existing rows with those keys.
+/// Computes the rows that result from a list of writes by key, ready to be sent to the cores. It first reads the existing
+/// rows with those keys.
 pub(super) async fn decided(
     context: &StatementContext,
     target: &Target,

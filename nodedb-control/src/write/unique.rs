@@ -79,7 +79,8 @@ impl Entries {
         columns.chain([OutputColumn::Key]).collect()
     }
 
-    /// The entries of rows that were read with [`Entries::output`], each with the key of its row.
+    /// Computes the unique index entries for a batch of rows, and returns each entry with the key of its row. The batch
+    /// must have the columns of [`Entries::output`].
     pub fn of_batch<'b>(&self, batch: &'b RecordBatch) -> Result<Vec<(Entry, &'b [u8])>> {
         let keys = batch.column(self.columns.len()).as_binary::<i32>();
         let mut all = Vec::with_capacity(batch.num_rows());
@@ -92,7 +93,8 @@ impl Entries {
         Ok(all)
     }
 
-    /// Turns a duplicate key of the hidden collection into the 23505 of the index. Other failures stay as they are.
+    /// Converts a duplicate key error from the index's hidden collection to a unique violation (23505) of the index itself.
+    /// Other errors are returned unchanged.
     pub fn failure(&self, table: &Collection, failure: Failure) -> Failure {
         if failure.code() != SqlState::UniqueViolation {
             return failure;
@@ -123,7 +125,8 @@ impl Entry {
     }
 }
 
-/// Updates all unique indexes of a table for the changed rows. `watched` lists the columns whose values `changes` contains.
+/// Updates all unique indexes of a table for the changed rows. `changes` holds values only for the columns listed in
+/// `watched`.
 pub(super) async fn update_all(
     context: &StatementContext,
     command: &Command,
@@ -190,8 +193,8 @@ async fn update(
     write_entries(context, command, (table, &entries), [old, new]).await
 }
 
-/// Inserts the unique index entries that were postponed while a replica's changes were applied. This ends the relaxed
-/// replay.
+/// Inserts the unique index entries that were postponed while the changes from a sync replica were applied. After this
+/// call, constraint checks are no longer postponed.
 pub async fn write_postponed(context: &StatementContext, command: &Command) -> Result<()> {
     let catalog = command.transaction.catalog();
     for ((table, id), new) in command.transaction.deferred.replay.finish() {

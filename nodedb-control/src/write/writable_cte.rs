@@ -19,9 +19,10 @@ use crate::execute::read;
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext};
 
-/// Plans the parts of a statement whose `WITH` clause writes or whose subqueries lock rows.
+/// A statement with a data-modifying `WITH` clause or row-locking subqueries, split into parts that are planned and run one
+/// after another.
 pub trait Parts {
-    /// Returns the number of parts of the statement, not counting the last one.
+    /// Returns the number of sub-statements that run before the main statement.
     fn before(&self) -> usize;
 
     /// The collections that the parts of the statement write.

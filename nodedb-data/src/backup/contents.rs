@@ -129,16 +129,17 @@ pub struct Base {
     pub run: u32,
     /// The earliest point in time that can be restored from this base.
     pub since: CommitTs,
-    /// The size in bytes that this base backup's WAL run had reached when the base was taken.
+    /// The size in bytes of the backed-up WAL at the time when this base backup was taken. Only the gapless stretch of WAL
+    /// (the run) that this base belongs to is counted.
     pub log_bytes: u64,
 }
 
-/// The list of a backup's contents: its gapless runs of WAL, its base backups and its files.
+/// The list of a backup's contents: its base backups, its files, and its WAL runs (stretches of WAL without gaps).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Contents {
     pub database: u64,
     pub runs: Vec<Run>,
-    /// For each shard, the LSN of its last record in the backup's last WAL run.
+    /// For each shard, the LSN of its last record in the backup's newest gapless stretch of WAL.
     pub lsns: BTreeMap<ShardId, Lsn>,
     pub bases: Vec<Base>,
     pub files: BTreeMap<Name, Sum>,
@@ -160,14 +161,14 @@ impl Contents {
         self.files.values().map(|sum| sum.bytes).sum()
     }
 
-    /// The size of the WAL files in the run with this number, in bytes.
+    /// Returns the total size in bytes of the files of one WAL run (a stretch of backed-up WAL without gaps).
     pub fn log_bytes(&self, number: u32) -> u64 {
         let is_log = |name: &Name| matches!(name, Name::Log { run, .. } if *run == number);
         let files = self.files.iter().filter(|(name, _)| is_log(name));
         files.map(|(_, sum)| sum.bytes).sum()
     }
 
-    /// The size of the shard files in the base with this number, in bytes.
+    /// Returns the total size in bytes of the shard files in the base backup with this number.
     pub fn base_bytes(&self, number: u32) -> u64 {
         let is_base = |name: &Name| matches!(name, Name::Shard { base, .. } if *base == number);
         let files = self.files.iter().filter(|(name, _)| is_base(name));
@@ -191,7 +192,7 @@ impl Contents {
         self.runs.iter().filter_map(range).collect()
     }
 
-    /// Returns the newest base from which the backup can be restored to `moment`.
+    /// Returns the newest base backup that can be restored to `moment`, if any.
     pub fn base_for(&self, moment: CommitTs) -> Option<Base> {
         let reaches = |base: &&Base| {
             let mut runs = self.runs.iter();

@@ -9,7 +9,7 @@ use super::contents::Sum;
 use super::damaged;
 use crate::io::{AlignedBuf, FileId, IoError, IoErrorKind, IoHandle, OpenMode};
 
-/// Bytes read or written at a time.
+/// The number of bytes that one read or write of a backup file transfers.
 pub const WINDOW_BYTES: usize = 1 << 20;
 
 /// Most bytes that are written and not synced. A sync of another file on the same disk waits for
@@ -77,7 +77,7 @@ impl NewFile {
         self.crc
     }
 
-    /// Flushes and syncs the file if `written` is `Ok`, and closes it in any case.
+    /// Closes the file. If `written`, the result of the preceding writes, is `Ok`, flushes and syncs the file first.
     pub async fn finish_after(mut self, written: Result<()>) -> Result<()> {
         let finished = async {
             written?;

@@ -22,14 +22,14 @@ use crate::wal::{
     Chain, ChainId, ChainReader, Frame, Position, RecordKind, all_logged_ends, list_segments,
 };
 
-/// The state of copying the WAL into one gapless run of a backup.
+/// The progress of copying a gapless stretch of WAL (a run) into a backup.
 pub struct LogCopy {
     pub run: u32,
-    /// The position up to which each WAL chain (one core's log of one server start) has been copied. Chains of later server
-    /// starts are not listed, and must still be copied in full.
+    /// The position up to which each WAL chain has been copied. A chain is the log that one core writes between two
+    /// restarts. Chains begun by later restarts are not listed, and must be copied in full.
     pub ends: BTreeMap<ChainId, Position>,
-    /// For each shard, the LSN of the last record known to be backed up, either in the current WAL run or in that run's
-    /// first base backup.
+    /// For each shard, the LSN of the last record known to be in the backup. That record is either in the WAL copied so
+    /// far, or in the base backup from which the copy started.
     pub lsns: BTreeMap<ShardId, Lsn>,
     /// The files that this copy has written, with their lengths and checksums.
     pub files: Vec<(Name, Sum)>,
@@ -43,7 +43,8 @@ pub struct Target<'a> {
 }
 
 impl LogCopy {
-    /// Continues the last WAL run of an existing backup. Returns `None` if the backup has no run.
+    /// Resumes copying the WAL where an existing backup ends. Returns `None` if the backup has no WAL run (a stretch of WAL
+    /// without gaps) to continue.
     pub fn after(contents: &Contents) -> Option<LogCopy> {
         let run = contents.runs.last()?.number;
         let mut ends = BTreeMap::new();
@@ -87,7 +88,8 @@ impl LogCopy {
         }
     }
 
-    /// Copies the WAL that the node still retains from before the base checkpoints, as the first step of a new WAL run.
+    /// Copies the WAL that is older than the base backup's checkpoints and that the node still retains. This is the first
+    /// step of copying a new stretch of WAL.
     ///
     /// A restored node needs this older WAL for change stream readers and for lagging consumers. Recovery does not need it,
     /// so it may have gaps.

@@ -33,17 +33,17 @@ pub struct Source {
     /// The manifest of the data directory, as it was when the node opened it.
     pub manifest: String,
     pub database: u64,
-    /// The number of the current server start.
+    /// A counter that identifies the current start of the server.
     pub epoch: u32,
     pub shards: u16,
-    /// The WAL size in bytes above which a new base backup may be taken. A new base is taken once the WAL since the last
-    /// base exceeds both this value and the size of the shard files. This bounds the WAL that a restore must replay.
+    /// The minimum amount of WAL between two base backups, in bytes. A new base backup is taken once the WAL since the last
+    /// one exceeds both this value and the size of the shard files. This bounds the WAL that a restore must replay.
     pub log_bytes_min: u64,
     /// For each core, the position up to which its WAL is durable.
     pub log_ends: Vec<Arc<AtomicU64>>,
     pub watermarks: LogWatermarks,
-    /// Whether the node is part of a cluster. Other nodes may then have written to the same backup, and their WAL chains
-    /// have the same names as this node's.
+    /// Whether the node is part of a cluster. If so, the backup may also hold WAL from other nodes, whose WAL chains have
+    /// the same names as this node's.
     pub is_replica: bool,
 }
 
@@ -64,8 +64,8 @@ pub struct BackupWriter {
 }
 
 impl BackupWriter {
-    /// Prepares a backup into an existing directory, which nothing else may write to. Removes the leftovers of an
-    /// unfinished backup. Fails with 55000 if the directory contains anything else.
+    /// Prepares to write a backup into an existing directory. Nothing else may write to that directory. Removes the
+    /// leftovers of an unfinished backup. Fails with 55000 if the directory contains files that do not belong to a backup.
     pub async fn begin(
         source: Source,
         io: &Rc<IoHandle>,
@@ -151,13 +151,13 @@ impl BackupWriter {
         }
     }
 
-    /// Whether this backup takes a new base, so that the cores must write checkpoints first.
+    /// Whether this backup must take a new base backup. If so, the cores must write checkpoints first.
     pub fn needs_checkpoint(&self) -> bool {
         self.has_base
     }
 
-    /// Returns the range of commit timestamps that cannot be restored because this backup could not continue the previous
-    /// backup's WAL. Returns `None` if there is no such gap. Call it after [`BackupWriter::copy`].
+    /// Returns the range of commit timestamps that cannot be restored, or `None` if there is none. Such a gap arises when
+    /// this backup cannot continue the WAL of the previous one. Call it after [`BackupWriter::copy`].
     pub fn gap(&self) -> Option<(CommitTs, CommitTs)> {
         let [.., before, base] = &self.contents.bases[..] else {
             return None;
@@ -476,7 +476,8 @@ async fn open_target(io: &Rc<IoHandle>, target: &Path, database: u64) -> Result<
     Ok(contents)
 }
 
-/// Writes a checkpoint root into one of the two root blocks at the start of a shard's file, and zeroes the other block.
+/// Writes a checkpoint's root record into `bytes`, the beginning of a shard's file. The file has two blocks for root
+/// records: one receives `root`, and the other is zeroed.
 pub fn put_root(bytes: &mut [u8], root: &Root) -> Result<()> {
     let blocks = bytes.get_mut(..2 * BLOCK_BYTES);
     let blocks = blocks.ok_or_else(|| Failure::internal("a shard's file without its roots"))?;

@@ -69,7 +69,7 @@ impl<'a> Backup<'a> {
         file::read_listed(self.io, &path, sum).await
     }
 
-    /// Returns the newest base from which `moment` can be restored. Fails with 22023 if the backup does not cover that
+    /// Returns the newest base backup that can be restored to `moment`. Fails with 22023 if the backup does not cover that
     /// moment.
     pub fn base_for(&self, moment: CommitTs) -> Result<Base> {
         self.contents.base_for(moment).ok_or_else(|| {

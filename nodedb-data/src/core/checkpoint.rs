@@ -66,7 +66,7 @@ pub struct Checkpoint {
     decisions: RefCell<VecDeque<(TxnId, Position)>>,
     /// Folder of the shards' files.
     pub store_dir: RefCell<PathBuf>,
-    /// The WAL directory, and the WAL chains from earlier server starts that still exist in that directory.
+    /// The WAL directory, and the logs (WAL chains) that remain in it from earlier starts of the server.
     pub older: RefCell<(PathBuf, Vec<Chain>)>,
     /// Every shard here has a checkpoint of this start.
     is_checkpointed: Cell<bool>,
@@ -130,8 +130,8 @@ impl State {
         }
     }
 
-    /// Requests a round of checkpoints if that would free much of the WAL or of the shards' files. Called when a load has
-    /// ended and its rows are in columnar storage.
+    /// Requests checkpoints of the core's shards if they would free a lot of space in the WAL or in the shards' files.
+    /// Called once the rows of a finished bulk load are in columnar storage.
     pub fn checkpoint_after_load(&self) {
         let log_bytes = self.wal().stats().bytes - self.checkpoint.log_bytes.get();
         let pending_free: u64 = self.shards.values().map(Shard::pending_free_bytes).sum();
@@ -164,7 +164,8 @@ impl State {
         self.watermarks.all_recovered() && !has_inherited
     }
 
-    /// Requests a round of checkpoints that begins after this call, and waits for it. Fails if that round fails.
+    /// Requests checkpoints of the core's shards and waits for them. Checkpoints that began before this call do not count.
+    /// Fails if the checkpoints fail.
     pub async fn await_checkpoint(&self, reply: &Reply) -> Result<()> {
         let wanted = self.checkpoint.begun.get() + 1;
         self.want_checkpoint();

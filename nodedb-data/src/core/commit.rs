@@ -49,8 +49,8 @@ const EVENT_UNITS: u32 = 2;
 
 /// The maximum total size of the records in one WAL frame, in bytes.
 pub const FRAME_RECORDS_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
-/// The maximum total size in bytes of the records in one WAL append. It is one record header less than a frame holds,
-/// because a follower puts an empty record first.
+/// The maximum total size in bytes of the records in one WAL append. The limit leaves room in the WAL frame for one more
+/// record header, because a follower prepends an empty record.
 pub const RECORDS_BYTES_MAX: usize = FRAME_RECORDS_BYTES_MAX - RECORD_HEADER_BYTES;
 
 /// A handle that signals when records appended to the WAL have been applied, or have failed.
@@ -121,15 +121,15 @@ impl Draft {
     }
 }
 
-/// The effects of one statement on one table.
+/// The row changes that one statement makes to one table.
 pub struct Part {
     pub table: Rc<Table>,
     pub schema: SchemaVersion,
     pub effects: Vec<RowEffect>,
-    /// The new rows of a bulk load. Only a part that belongs to a chunk of a load has such rows, and then it has no other
-    /// effects.
+    /// The rows that one chunk of a bulk load inserts into the table. Empty for other writes. If there are such rows, the
+    /// part has no other row changes.
     pub loaded: Vec<Inserts>,
-    /// Whether one of the rows or before images is a stub, with values stored out of line.
+    /// Whether any of the changed rows has values stored out of line, before or after the change.
     pub has_large: bool,
 }
 
@@ -160,7 +160,7 @@ pub enum WorkKind {
     Prepared(Rc<Transaction>),
     Finished(Rc<Transaction>, Outcome),
     Schema(Vec<ShardId>, SchemaRecord),
-    /// The records were received by a follower, which applies them directly.
+    /// This node is a follower and has received the records from the leader. They are applied directly, as in WAL replay.
     Followed,
 }
 
@@ -168,8 +168,8 @@ pub enum WorkKind {
 pub struct Work {
     pub(super) what: WorkKind,
     pub(super) ticket: Rc<Ticket>,
-    /// The encoded records, which are kept only on a cluster node. There they wait for the Raft log to commit them, and are
-    /// never discarded.
+    /// The encoded WAL records. Only a cluster node keeps them, while it waits for Raft to commit them. They are never
+    /// discarded.
     pub(super) records: Bytes,
     /// Whether a task is waiting for these records to be flushed.
     pub(super) is_urgent: bool,
@@ -192,7 +192,7 @@ impl Work {
 }
 
 impl State {
-    /// The id of the WAL chain that this core writes. A chain is one core's log of one server start.
+    /// Returns the id of the WAL chain that this core writes. A chain is the log that one core writes between two restarts.
     pub fn chain(&self) -> ChainId {
         ChainId {
             epoch: self.config.epoch,
@@ -216,8 +216,8 @@ impl State {
         }
     }
 
-    /// Waits until the WAL has room for `bytes` of records with a transaction's outcome. Unlike `reserve`, it does not fail
-    /// on a full disk, because outcomes must still be logged.
+    /// Waits until the WAL has room for `bytes` of records that log a transaction's commit or abort. Unlike `reserve`, it
+    /// does not fail on a full disk, because the outcome must still be logged.
     pub async fn reserve_outcome(&self, bytes: usize) -> Result<()> {
         if bytes > RECORDS_BYTES_MAX {
             return Err(WalError::TooLarge { bytes }.into());
@@ -239,13 +239,14 @@ impl State {
         self.append_work(drafts, what, true)
     }
 
-    /// Appends WAL records that no client waits for, after room was reserved in this turn. They are flushed with the next
-    /// records that a task waits for, or after [`LAZY_FLUSH_NS`] at the latest.
+    /// Appends WAL records without requesting a flush, because no client waits for them. They are flushed with the next
+    /// records that a task waits for, or after [`LAZY_FLUSH_NS`] at the latest. Room for them must have been reserved in
+    /// this turn.
     pub fn append_lazily(&self, drafts: &[Draft], what: WorkKind) -> Result<Rc<Ticket>> {
         self.append_work(drafts, what, false)
     }
 
-    /// Whether a task waits for this work to be applied.
+    /// Whether any task is waiting for the WAL append that `what` describes to be applied.
     pub(super) fn is_awaited(&self, what: &WorkKind) -> bool {
         self.changed.is_awaited()
             || match what {
@@ -569,8 +570,8 @@ impl State {
         }
     }
 
-    /// Applies the rows of one commit and emits their write events. Then finishes `owner`, the statement or transaction
-    /// that holds their write intents.
+    /// Applies the rows of one commit and emits their write events. Then marks `owner` as finished. `owner` is the
+    /// statement or transaction that holds the rows' write intents.
     pub async fn apply_rows(
         &self,
         owner: &Rc<IntentOwner>,

@@ -37,8 +37,8 @@ impl State {
         }
     }
 
-    /// Waits until a checkpoint has written most of the dirty pages. Rows that compaction has moved cannot be evicted from
-    /// memory before that.
+    /// Waits until a checkpoint has written most of the dirty pages. Compaction calls this because the rows that it has
+    /// moved cannot be evicted from memory until they are written.
     pub(super) async fn until_written(&self) {
         while self.buffer_pool.wants_checkpoint() {
             self.want_checkpoint();

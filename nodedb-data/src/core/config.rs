@@ -25,21 +25,21 @@ pub struct Faults {
     pub acknowledge_early: bool,
     /// WAL replay skips the outcome records of transactions.
     pub forget_outcomes: bool,
-    /// A follower lets the Raft log discard a two-phase commit decision before the transaction's outcome is in the
-    /// follower's WAL.
+    /// A follower lets Raft discard a two-phase commit decision too early: before the follower has written the
+    /// transaction's outcome to its own WAL.
     pub release_decisions_early: bool,
     /// Applying an update to a user table fails.
     pub fail_updates: bool,
     /// Makes a task of the core panic at the given place.
     pub panics_in: Option<PanicIn>,
-    /// Makes indexes fail when they apply an update of their columns. They can still be built.
+    /// Makes an index fail when it applies an update to an indexed column. Building the index still succeeds.
     pub in_index: Option<IndexFault>,
 }
 
 /// The place where a test makes a core panic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PanicIn {
-    /// The background task that applies commits panics at the first rows.
+    /// The background task that applies commits panics the first time that it applies rows.
     Apply,
     /// The request that prepares a transaction panics after it has placed the write intents.
     Prepare,
@@ -59,12 +59,12 @@ pub struct CoreConfig {
     pub data_dir: PathBuf,
     /// The database id from the data directory's manifest. A WAL with another id is not read.
     pub database: u64,
-    /// The number of the current server start, which is higher than that of every earlier start (`wal::next_epoch`).
+    /// A counter that identifies the current start of the server. It increases with every start (`wal::next_epoch`).
     pub epoch: u32,
     /// The maximum size in bytes of the row versions that are kept for old snapshots.
     pub history_bytes_max: usize,
-    /// The amount of work spent applying commits, in pace units, that triggers a checkpoint of the shards. It bounds the
-    /// replay work of recovery.
+    /// The shards are checkpointed after this much work has been spent on applying commits, in pace units (estimated CPU
+    /// work). This bounds the replay work of recovery.
     pub checkpoint_units: u64,
     /// The shards are checkpointed after this many bytes of WAL.
     pub checkpoint_log_bytes: u64,
@@ -80,9 +80,9 @@ pub struct CoreConfig {
     pub load_chunk_bytes_min: usize,
     /// The interval between checks for rows to convert to columnar storage, in nanoseconds. See `core::columnar`.
     pub columnar_interval_ns: u64,
-    /// Test: reads of rows and index pages miss the buffer pool as often as possible.
+    /// For tests: makes reads of rows and index pages miss the buffer pool as often as possible.
     pub page_faults: bool,
-    /// Test: the log's segments are as small as possible.
+    /// For tests: makes the log's segments as small as possible.
     pub small_segments: bool,
     /// The threads that evaluate expressions too expensive for one turn of the core. If `None`, the core evaluates
     /// everything itself.

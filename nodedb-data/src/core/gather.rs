@@ -109,7 +109,8 @@ impl State {
         Ok(())
     }
 
-    /// Groups the effects of checked rows by table. The rows' write intents keep other writers out meanwhile.
+    /// Groups the changes of validated rows by table, with one `Part` for each table. The rows stay locked by their write
+    /// intents while this runs.
     pub async fn parts_of<R: CheckedRow>(&self, rows: &[R]) -> Vec<Part> {
         let tables = self.tables_of(rows).await;
         let mut parts: Vec<Option<Part>> = tables.list.iter().map(|_| None).collect();

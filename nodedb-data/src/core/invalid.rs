@@ -23,8 +23,8 @@ impl State {
         }
     }
 
-    /// Finishes building an index that plans may already use, during recovery or on a follower. If the build fails, marks
-    /// the index invalid. Only an I/O error (58030) is returned, because it does not mean that the index is faulty.
+    /// Finishes building an index during recovery or on a follower. Plans may already use the index, so a failed build
+    /// marks it invalid. The exception is an I/O error (58030), which is returned because the index is not at fault.
     pub async fn build_or_invalidate(&self, id: IndexId) -> Result<()> {
         // The index exists nowhere if its table was dropped meanwhile.
         for (table, part) in &self.index_parts(id).unwrap_or_default() {
@@ -41,8 +41,8 @@ impl State {
         Ok(())
     }
 
-    /// Discards each index of a table that has hit a damaged page. Returns false if there is no such index. During recovery
-    /// the discarded indexes are rebuilt. After recovery they become invalid instead, because readers may be using them.
+    /// Discards those indexes of a table in which a damaged page was found. Returns false if there are none. During
+    /// recovery the indexes are rebuilt. After recovery they are marked invalid instead, because readers may be using them.
     pub async fn give_up_damaged_indexes(&self, table: &Table) -> Result<bool> {
         let mut any = false;
         for index in table.indexes() {

@@ -65,7 +65,8 @@ impl State {
     }
 
     /// Stores the longest values of a large row out of line, on behalf of a transaction. Returns the stub, which is the row
-    /// without those values. Fails with 54000 if the row or an index cannot take the values, and with 53100 on a full disk.
+    /// without those values. Fails with 54000 if the values exceed a limit of the row or of an index, and with 53100 on a
+    /// full disk.
     pub(super) async fn store_large(
         &self,
         task: Task<'_>,
@@ -185,10 +186,10 @@ impl State {
         result.map(|()| (shrunk, moved))
     }
 
-    /// Loads a large row's out-of-line values and computes the row's pending update on another thread.
+    /// Loads a large row's out-of-line values, and computes the update that is pending in `rewriter` on another thread.
     ///
-    /// In the first attempt the row is not locked, so its values may be freed meanwhile. The update is then left
-    /// unresolved.
+    /// On the first attempt the row is not locked, so its values may be freed before they are loaded. In that case the call
+    /// succeeds without computing the update.
     pub(super) async fn resolve(
         &self,
         task: Task<'_>,
@@ -229,7 +230,7 @@ impl State {
         Ok(())
     }
 
-    /// The core's background task that frees the storage of out-of-line values that are no longer used in one shard.
+    /// The core's background task that frees unused out-of-line values in one shard.
     pub async fn free_pieces_loop(self: Rc<State>, shard: ShardId) {
         let log = self.shards[&shard].log.clone();
         let unused = log.borrow().unused();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use nodedb_bridge::plan::LockWait;
 use nodedb_types::{CollectionId, TxnId};
 
-/// The maximum number of turns for which a request that wants a row lock yields to earlier waiters (B1).
+/// The maximum number of turns for which a request leaves a free row lock to requests that have waited longer (B1).
 pub const DEFERRALS_MAX: usize = 4;
 
 /// A row, and a number that grows with each waiter.
@@ -67,8 +67,8 @@ impl LockWaits {
         self.queues.borrow().is_empty()
     }
 
-    /// Whether another request is ahead of `own` in the lock queue of a row. Without a ticket, whether the queue has any
-    /// request.
+    /// Whether another request is ahead of `own` in the lock queue of a row. If `own` is `None`, returns whether any
+    /// request is queued for the row.
     pub fn has_earlier(
         &self,
         table: CollectionId,

@@ -58,7 +58,7 @@ pub struct Maintenance {
     /// Whether an index has processed a backlog of rows in the background since the core started. That work is not in the
     /// WAL, so the core writes a checkpoint when it stops.
     pub has_caught_up: Cell<bool>,
-    /// Signals that old row versions were freed, so segments of the row logs may have become sparse.
+    /// Signals that old row versions were freed, so segments of the row store may now be worth compacting.
     pub released: Signal,
     /// Signals that rows have changed in a table with columnar storage.
     pub columnar_changed: Signal,

@@ -60,7 +60,7 @@ impl State {
             .set_limit(left.clamp(least, config.buffer_pool_bytes_max));
     }
 
-    /// Whether dirty pages must be written before more pages are changed.
+    /// Whether the buffer pool has so many dirty pages that they must be written to disk before more pages are changed.
     pub fn has_too_much_unwritten(&self) -> bool {
         let (dirty, unwritable) = (self.buffer_pool.dirty(), &self.fixed_memory.unwritable);
         unwritable.set(unwritable.get().min(dirty));
@@ -68,8 +68,8 @@ impl State {
         dirty > 3 * quarter && dirty - unwritable.get() > quarter
     }
 
-    /// Writes the dirty pages of all shards. On a full disk they stay in memory; any other failed
-    /// write makes the node read-only (W1). False if the disk was full.
+    /// Writes the dirty pages of all shards to disk. Returns false if the disk is full; the pages then stay in memory. Any
+    /// other write error makes the node read-only (W1).
     pub async fn write_out(&self) -> bool {
         let mut has_space = true;
         let dir = self.checkpoint.store_dir.borrow().clone();
@@ -92,8 +92,8 @@ impl State {
         has_space
     }
 
-    /// Records that all dirty pages that could be written have just been written. Any pages that are still dirty now count
-    /// as unwritable.
+    /// Records that the core has just written out all the dirty pages that it could. The pages that are still dirty are
+    /// counted as unwritable.
     pub fn note_written(&self) {
         self.fixed_memory.unwritable.set(self.buffer_pool.dirty());
     }
@@ -125,8 +125,8 @@ impl State {
         .with_hint("Delete rows, drop an index, or start the server with more --memory."))
     }
 
-    /// Fails with 53200 if there is no memory for the index entries of these rows. The rows must be few enough to count in
-    /// one turn.
+    /// Fails with 53200 if there is not enough memory for the index entries of these rows. It does not yield, so use it
+    /// only for a small number of rows.
     pub fn check_memory(&self, parts: &[Part]) -> Result<()> {
         let mut more = Growth::default();
         for part in parts {
@@ -135,9 +135,10 @@ impl State {
         self.check_growth(&more)
     }
 
-    /// Fails with 53200 if there is no memory for the index entries of these rows. It handles any number of rows, over
-    /// several turns. `more` accumulates the expected memory growth, including that of earlier rows that are not applied
-    /// yet.
+    /// Fails with 53200 if there is not enough memory for the index entries of these rows. It yields between steps, so it
+    /// suits any number of rows.
+    ///
+    /// The rows' expected memory is added to `more`, which may already count earlier rows that are not applied yet.
     pub async fn check_memory_in_turns(&self, parts: &[Part], more: &mut Growth) -> Result<()> {
         for part in parts {
             for effects in part.effects.chunks(EFFECTS_PER_STEP) {

@@ -107,7 +107,7 @@ pub enum Progress {
     Broken(Failure),
 }
 
-/// The state that a core shares with the rest of the process.
+/// The state that a core shares with the other threads of the process.
 #[derive(Clone)]
 pub struct Shared {
     pub clock: Arc<Clock>,
@@ -233,12 +233,12 @@ impl Core {
         self.state.replication.is_some()
     }
 
-    /// The pace units that the last turn spent beyond its budget (P2).
+    /// Returns by how much the core's last turn exceeded its work budget, in pace units (P2).
     pub fn overdrawn(&self) -> u32 {
         self.state.budget.overdrawn()
     }
 
-    /// The bytes of row versions that the core's shards hold.
+    /// Returns the total size in bytes of the row versions in the core's shards.
     pub fn row_bytes(&self) -> usize {
         self.state.shards.values().map(Shard::row_bytes).sum()
     }
@@ -253,7 +253,8 @@ impl Core {
         self.state.checkpoint.stats.get()
     }
 
-    /// The pace units spent on applying records since the last checkpoints, including the replay during recovery.
+    /// Returns the work spent on applying WAL records since the last checkpoints, in pace units (estimated CPU work). This
+    /// includes the replay during recovery.
     pub fn replay_units(&self) -> u64 {
         self.state.checkpoint.replay_units()
     }

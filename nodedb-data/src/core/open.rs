@@ -39,10 +39,11 @@ use crate::store::ids::IdRun;
 const ROW_UNITS: u32 = 12;
 /// Units for looking at ids that are in use.
 const LOOK_UNITS: u32 = 10;
-/// The memory overhead of each row that an open transaction holds, besides its key and contents, in bytes.
+/// The memory overhead in bytes for each row that an open transaction holds, not counting the row's key and contents.
 pub const ROW_BYTES: usize = 256;
 
-/// A guard that marks a request as writing for a transaction. The transaction cannot end until the guard is dropped.
+/// A guard that is held while a request writes on behalf of a transaction. The transaction cannot end until the guard is
+/// dropped.
 pub struct BusyGuard(Rc<Transaction>);
 
 impl BusyGuard {
@@ -107,8 +108,9 @@ impl State {
         }
     }
 
-    /// Looks up a key among the uncommitted writes of the statement's transaction, and passes the row to `see`. Returns
-    /// `None` if the transaction has not written the key, and otherwise whether the row exists.
+    /// Looks up a key among the uncommitted writes of the statement's transaction. If the row is there, passes it to `see`
+    /// and returns `Some(true)`. Returns `Some(false)` if the transaction has deleted the row, and `None` if it has not
+    /// written the key.
     pub fn find_own(
         &self,
         table: &Table,
@@ -258,8 +260,8 @@ impl State {
 
     /// Handles `Op::Undo`: rolls back statements of an open transaction.
     ///
-    /// If this core does not know the transaction, it registers it, because the commit will still ask this core for a vote.
-    /// That happens when the transaction's first request was cancelled before it began.
+    /// The core may not know the transaction, if its first request was cancelled before it began. The transaction is then
+    /// registered, because the commit will still ask this core for a vote.
     pub async fn undo(&self, statement: &Statement, undo: Undo) {
         let transaction = self.know(undo.txn, statement);
         self.until_idle(&transaction).await;
@@ -286,7 +288,7 @@ impl State {
         self.changed.notify();
     }
 
-    /// Waits until no request writes for the transaction.
+    /// Waits until all requests that are writing on behalf of the transaction have finished.
     pub async fn until_idle(&self, transaction: &Transaction) {
         loop {
             let idle = transaction.idle.wait();
@@ -626,8 +628,8 @@ impl Writer<'_> {
         Ok(newest)
     }
 
-    /// Stores a row's new content as an uncommitted write, and returns the row id. Call it in the same turn in which the
-    /// row was found unlocked, or when the transaction already holds its lock.
+    /// Stores a row's new content as an uncommitted write, and returns the row id. The transaction must already hold the
+    /// row's lock, or must have found the row unlocked in the current turn.
     pub async fn put(
         &self,
         table: &Rc<Table>,

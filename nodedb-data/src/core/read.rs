@@ -196,7 +196,8 @@ impl State {
         set::run(query, tables, &context).await
     }
 
-    /// Handles `Op::RankStatistics`: sends the statistics of this core's shards that a ranking by text needs.
+    /// Handles `Op::RankStatistics`: replies with the full-text statistics of this core's shards, which are needed to rank
+    /// rows by text relevance.
     pub async fn rank_statistics(
         self: &Rc<State>,
         statement: &Arc<Statement>,

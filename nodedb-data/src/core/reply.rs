@@ -20,7 +20,8 @@ use crate::set::Sink;
 /// Entries looked at per turn.
 const LOOKS_PER_TURN: usize = 64;
 
-/// The doorbells with which a core tells control workers that replies are ready, indexed by worker.
+/// The handles (doorbells) through which a core notifies the control workers that replies are ready. There is one for each
+/// worker.
 pub type Doorbells = Rc<RefCell<Vec<Doorbell>>>;
 
 /// One stream's writer and its way to the reader's doorbell.
@@ -64,7 +65,8 @@ impl Drop for Stream {
     }
 }
 
-/// The tasks that wait for credit on a reply stream, or for its reader to go away. There is at most one for each stream.
+/// The tasks that are waiting on a reply stream, either for flow control credit or for the reader to disconnect. At most
+/// one task waits on each stream.
 #[derive(Default)]
 pub struct Waiters {
     by_place: RefCell<BTreeMap<u64, Waiter>>,
@@ -162,8 +164,8 @@ impl Reply {
         }
     }
 
-    /// Returns a sink through which a set query sends frames on this reply stream. The reply itself still sends the last
-    /// frame.
+    /// Returns a sink through which a set query sends its result frames on this reply stream. The final frame must still be
+    /// sent with [`Reply::finish`].
     pub fn sink(&self) -> Box<dyn Sink> {
         Box::new(ReplySink {
             stream: self.stream.clone(),

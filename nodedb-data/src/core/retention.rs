@@ -78,8 +78,8 @@ impl Retention {
 }
 
 impl State {
-    /// Returns how many bytes of WAL to retain for change streams. This is the largest retention of any stream on this
-    /// core's tables, or 0 without streams. Lagging consumers increase the amount, up to a limit.
+    /// Returns how many bytes of WAL to retain for change streams. This is the largest retention setting of any stream on
+    /// this core's tables, or 0 if there are no streams. More is retained for lagging consumers, up to a limit.
     pub fn kept_for_streams(&self) -> u64 {
         let tables = self.shards.values().flat_map(|shard| shard.tables());
         let kept = tables.filter_map(|table| table.emit.get());
@@ -132,8 +132,8 @@ impl State {
             .map_or(streams, |from| streams.min(from))
     }
 
-    /// Returns the earliest position that change streams or backups still need in each WAL chain of an earlier server
-    /// start. `chains` lists the existing chains of all cores, with the size of each segment in bytes.
+    /// For each WAL chain left from before the last restart, returns the earliest position that change streams or backups
+    /// still need. `chains` lists the existing chains of all cores, with the size of each segment in bytes.
     pub fn older_log_kept_from(&self, chains: &[(Chain, Vec<u64>)]) -> Vec<Position> {
         let streams = self.newest_of_older(chains, self.kept_for_streams());
         let backups = self.newest_of_older(chains, self.kept_for_backups());

@@ -47,8 +47,8 @@ pub enum IoChoice {
 #[derive(Clone, Debug)]
 pub struct ThreadConfig {
     pub io: IoChoice,
-    /// The processor to pin the thread to. Set only if there are enough processors (cpus >= cores + workers + 1); the
-    /// thread then also spins briefly before it parks.
+    /// The processor to pin the thread to. A pinned thread also spins briefly before it parks. `None` unless there are
+    /// enough processors (cpus >= cores + workers + 1).
     pub pin_to: Option<usize>,
 }
 
@@ -61,8 +61,11 @@ pub struct CoreThread {
 }
 
 impl CoreThread {
-    /// Starts the thread of a core. The thread calls `notify` once: when the core accepts requests, or when it has ended
-    /// before that. It calls `broken` if the core fails later; its requests then get no answer, and the process must end.
+    /// Starts the thread of a core. The thread calls `notify` once, when the core is ready for requests or has stopped
+    /// during startup.
+    ///
+    /// If the core fails after startup, the thread calls `broken`. Requests to the core then get no answer, and the process
+    /// must end.
     pub fn start(
         config: CoreConfig,
         thread: ThreadConfig,
@@ -112,12 +115,12 @@ impl CoreThread {
         })
     }
 
-    /// True once the recovery is over and requests are taken.
+    /// Whether the core has finished recovery and accepts requests.
     pub fn is_ready(&self) -> bool {
         self.ready.load(Ordering::Acquire)
     }
 
-    /// Lets the core finish what it has begun and ends its thread.
+    /// Lets the core finish its work in progress, and then ends its thread.
     pub fn stop(self) -> Result<(), Failure> {
         self.stop.store(true, Ordering::SeqCst);
         self.wake.force();

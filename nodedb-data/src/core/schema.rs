@@ -382,8 +382,8 @@ impl State {
         Ok(true)
     }
 
-    /// Returns the indexes that this core has, for `Op::Report`. An index is reported as public (complete and usable by
-    /// plans) only if it is public on every shard of the core.
+    /// Returns this core's indexes, for `Op::Report`. An index is reported as complete and usable by plans (public) only if
+    /// that is true on every shard of the core.
     pub fn known_indexes(&self) -> Vec<Arc<Index>> {
         let mut known: Vec<Arc<Index>> = Vec::new();
         for table in self.shards.values().flat_map(|s| s.tables()) {

@@ -34,8 +34,10 @@ const FOLDER: &str = "set-aside";
 const HEADER: &[u8] = b"NDBASIDE\x01\0\0\0";
 
 impl State {
-    /// Takes a table out of service (sets it aside) because a committed record cannot be applied to it. Returns `failure`
-    /// as an error if the table is a system table or the failure is not specific to the table. The core must then stop.
+    /// Takes a table out of service because a committed record cannot be applied to it.
+    ///
+    /// Returns `failure` as an error instead if the table is a system table, or if the failure is not specific to the
+    /// table. After such an error the core must stop.
     pub fn set_table_aside(&self, table: &Table, failure: Failure) -> Result<()> {
         if table.id.is_system() || !is_of_table(&failure) {
             return Err(failure);
@@ -104,7 +106,7 @@ impl State {
         marked.map_or(Ok(()), |table| Err(table.set_aside_failure()))
     }
 
-    /// Fails with XX001 if a table has been taken out of service (set aside) since the rows in `parts` were written to it.
+    /// Fails with XX001 if a table that `parts` writes to has since been taken out of service (set aside).
     pub fn check_parts_usable(&self, parts: &[Part]) -> Result<()> {
         parts.iter().try_for_each(|part| {
             self.check_not_set_aside(part.table.id)?;
@@ -135,8 +137,8 @@ impl State {
         }
     }
 
-    /// Saves the WAL records of out-of-service (set aside) tables to separate files, so that records which were skipped are
-    /// not lost. A checkpoint calls this after it has taken its snapshot.
+    /// Copies the WAL records of out-of-service tables to separate files. These records were never applied, and would
+    /// otherwise be lost. A checkpoint calls this after it has taken its snapshot.
     pub async fn copy_out_skipped(&self, shard: &Shard) -> Result<()> {
         for table in shard.tables().iter().filter(|table| table.take_copy_due()) {
             if let Err(failure) = self.copy_out(shard, table.id).await {

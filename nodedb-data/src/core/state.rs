@@ -70,18 +70,19 @@ pub struct State {
     pub catalog: RefCell<BTreeMap<CollectionId, Arc<Collection>>>,
     /// The tables that any core of the node has taken out of service after a failure.
     pub set_aside: Arc<SetAsideList>,
-    /// The timestamp at which an index was most recently added. A row that was validated before this time may be rejected
-    /// by that index.
+    /// The timestamp at which an index was last added on this core. Rows that were validated earlier have not been checked
+    /// against that index, which may reject them.
     pub index_added_ts: Cell<CommitTs>,
     /// The core's write-ahead log. It is set at the end of recovery.
     pub wal: OnceCell<Rc<Wal<Work>>>,
-    /// The appends that are durable and wait to be applied, in log order, each with its ticket.
+    /// The WAL appends that are durable but not applied yet, in log order. Each has a ticket that signals its completion.
     pub to_apply: RefCell<VecDeque<crate::wal::Durable<Work>>>,
     pub to_apply_signal: Signal,
-    /// Signals that work was applied or discarded, a write intent was released, or a transaction was decided.
+    /// Signals that a WAL append was applied or discarded, a write intent was released, or a transaction's outcome was
+    /// decided.
     pub changed: Signal,
-    /// The statements and transactions whose rows are logged, prepared or decided, but not yet emitted as events. They keep
-    /// the event watermark `low` from advancing.
+    /// The statements and transactions whose rows are logged, prepared or decided, but not yet sent to the event plane.
+    /// They hold back the watermark `low`, below which all commits have been sent.
     pub active: RefCell<Vec<Rc<IntentOwner>>>,
     /// The transactions in two-phase commit that have not voted yet, or whose outcome is not yet logged on this core.
     pub transactions: RefCell<BTreeMap<TxnId, Rc<Transaction>>>,
@@ -95,8 +96,8 @@ pub struct State {
     pub fixed_memory: FixedMemory,
     /// The number of committed bulk loads that are being applied.
     pub loads_applied: Cell<u32>,
-    /// The number of running `CHECK COLLECTION` requests that have paused the applying of commits, so that rows and indexes
-    /// do not change.
+    /// The number of `CHECK COLLECTION` requests that currently block commits from being applied, so that rows and indexes
+    /// do not change under them.
     pub apply_held: Cell<u32>,
     pub apply_released: Signal,
     pub cpu_clock: Box<dyn Fn() -> u64>,
@@ -161,8 +162,8 @@ impl State {
         Ok(())
     }
 
-    /// Takes a new commit timestamp. It first makes sure that the published event watermark `low` does not pass the new
-    /// timestamp.
+    /// Takes a new commit timestamp. First lowers the event watermark `low` if necessary, so that the event plane does not
+    /// treat the new commit as already emitted.
     pub fn next_ts(&self) -> CommitTs {
         self.emitter.hold_low(self.clock.now());
         self.clock.next()
@@ -181,8 +182,8 @@ impl State {
         self.wait_unhurried(event, statement, reply).await
     }
 
-    /// Waits for an `event` that does not depend on the WAL records appended so far, so no flush is forced. Fails if the
-    /// request is cancelled or the statement's deadline passes first.
+    /// Waits for `event` without forcing a WAL flush. Use it only if the event does not depend on unflushed records. Fails
+    /// if the request is cancelled or the statement's deadline passes first.
     pub async fn wait_unhurried(
         &self,
         event: impl Future<Output = ()>,
@@ -242,27 +243,28 @@ impl State {
         self.broken.borrow_mut().get_or_insert(failure);
     }
 
-    /// Adds a statement or transaction to the active list once its rows are in the WAL. Active entries hold back the event
-    /// watermark.
+    /// Registers a statement or transaction whose rows are in the WAL but not yet sent to the event plane. The event
+    /// watermark does not advance past a registered entry.
     pub fn enter(&self, owner: &Rc<IntentOwner>) {
         self.active.borrow_mut().push(owner.clone());
     }
 
-    /// Removes a statement or transaction from the active list, after its rows were emitted as events or discarded.
+    /// Unregisters a statement or transaction after its rows were sent to the event plane or discarded. It then no longer
+    /// holds back the event watermark.
     pub fn leave(&self, owner: &Rc<IntentOwner>) {
         self.active.borrow_mut().retain(|o| !Rc::ptr_eq(o, owner));
     }
 
-    /// Publishes the id of this core's oldest unfinished transaction. From it, the other cores know which commit decisions
-    /// this core may still need.
+    /// Publishes the id of this core's oldest unfinished transaction. The other cores use the id to tell which two-phase
+    /// commit decisions this core may still need.
     pub fn publish_open(&self) {
         let transactions = self.transactions.borrow();
         let oldest = transactions.keys().next().copied();
         self.watermarks.publish_open(self.config.core, oldest);
     }
 
-    /// Publishes the watermark below which every commit of this core has been emitted, and the position up to which its WAL
-    /// is durable.
+    /// Publishes two marks of this core's progress: the timestamp below which all its commits have been sent to the event
+    /// plane, and the position up to which its WAL is durable.
     pub fn publish_low(&self) {
         let active = self.active.borrow();
         let low = active.iter().filter_map(|o| o.lower_bound()).min();
@@ -277,7 +279,7 @@ impl State {
         ticket.wait().await
     }
 
-    /// Waits while `CHECK COLLECTION` has paused the applying of commits.
+    /// Waits until no `CHECK COLLECTION` request blocks commits from being applied.
     pub async fn apply_allowed(&self) {
         while self.apply_held.get() > 0 {
             self.apply_released.wait().await;

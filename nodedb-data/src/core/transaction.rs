@@ -70,8 +70,8 @@ enum Stage {
 pub struct Transaction {
     pub id: TxnId,
     pub owner: Rc<IntentOwner>,
-    /// The actor that is recorded with the transaction's writes. It is [`ActorId::SYSTEM`] if the only request this core
-    /// has received for the transaction is a rollback to a savepoint.
+    /// The actor that is recorded with the transaction's writes. It is [`ActorId::SYSTEM`] if this core has only received a
+    /// rollback to a savepoint for the transaction.
     pub actor: Cell<ActorId>,
     stage: Cell<Stage>,
     /// The clock when it voted.
@@ -81,7 +81,8 @@ pub struct Transaction {
     prepared_at: RefCell<Vec<PreparedAt>>,
     account: Option<Arc<MemoryAccount>>,
     charged: Cell<usize>,
-    /// Whether this is a client's open transaction, which keeps the rows that it has locked and written.
+    /// Whether this is an open transaction of a client. Such a transaction keeps track of the rows that it has locked and
+    /// written.
     pub is_open: bool,
     own: RefCell<BTreeMap<(ShardId, CollectionId), OwnTable>>,
     indexes_seen: IndexesSeen,
@@ -160,7 +161,7 @@ impl Drop for Transaction {
 }
 
 impl OwnTable {
-    /// Updates the table's write intents after a step of the transaction was undone.
+    /// Releases or restores the write intent on a row, after the transaction has rolled back a write or a lock of that row.
     pub fn give_back(&self, undone: Undone, owner: &Rc<IntentOwner>) {
         let mut intents = self.table.intents.borrow_mut();
         match undone {
@@ -176,8 +177,8 @@ impl OwnTable {
 }
 
 impl Transaction {
-    /// Whether a client is running this transaction. It is false for a recovered transaction. It is also false for a chunk
-    /// of a bulk load, which is logged as a separate transaction and prepared long before the commit.
+    /// Whether a client is running this transaction. Returns false for a transaction recovered from the WAL, and for the
+    /// internal transaction that logs one chunk of a bulk load. Such a chunk is prepared long before the commit.
     pub fn has_client(&self) -> bool {
         self.account.is_some()
     }
@@ -221,7 +222,8 @@ impl Transaction {
             .map(|own| own.rows.clone())
     }
 
-    /// Returns the transaction's own rows in a table, creating an empty set if needed. Called before it locks a row there.
+    /// Returns the set of rows that the transaction has locked or written in a table, and creates the set if needed. Called
+    /// before the transaction locks a row of the table.
     pub fn enter_table(&self, table: &Rc<Table>) -> Rc<RefCell<OwnRows>> {
         let mut own = self.own.borrow_mut();
         let new = || OwnTable {
@@ -286,14 +288,15 @@ impl Transaction {
         self.parts.borrow().clone()
     }
 
-    /// Puts the transaction into the prepared phase: it has voted, but its outcome is not in the WAL.
+    /// Puts the transaction into the prepared phase of two-phase commit. In that phase it has voted, but its commit or
+    /// abort is not in the WAL yet.
     pub fn reopen(&self) {
         let voted = Phase::Prepared(Some(self.prepare_ts.get()));
         self.owner.set_phase(voted);
     }
 
-    /// Charges `bytes` of memory to the account of the statement that first staged rows for this transaction. The charge
-    /// lasts until the transaction is dropped.
+    /// Charges `bytes` of memory to the transaction until it is dropped. The memory counts against the first statement that
+    /// sent rows for the transaction.
     pub fn charge(&self, bytes: usize) -> Result<()> {
         if let Some(account) = &self.account {
             account.charge(bytes)?;
@@ -324,12 +327,13 @@ impl Transaction {
         self.prepared_at.borrow_mut().clear();
     }
 
-    /// Whether the transaction has logged rows in this shard that wait for its outcome.
+    /// Whether the transaction has Prepare records in this shard and has not yet committed or aborted there.
     pub fn is_prepared_in(&self, shard: ShardId) -> bool {
         self.prepared_at.borrow().iter().any(|p| p.shard == shard)
     }
 
-    /// The WAL position of the transaction's first Prepare record. `None` if no logged rows wait for its outcome.
+    /// Returns the WAL position of the transaction's first Prepare record. Returns `None` if it has no Prepare records, or
+    /// if its outcome is already applied.
     pub fn first_frame(&self) -> Option<Position> {
         let prepared = self.prepared_at.borrow();
         prepared
@@ -594,7 +598,7 @@ impl State {
         checked
     }
 
-    /// Releases the rows that a finished transaction has locked but not written.
+    /// Releases the locks on the rows that a finished transaction has locked but not written.
     pub async fn release_held(&self, transaction: &Transaction) {
         let held = transaction.held.take();
         let owner = &transaction.owner;

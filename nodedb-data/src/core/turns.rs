@@ -34,11 +34,11 @@ fn class(ns: u64) -> usize {
 /// Estimates the CPU time of each turn of a core. It reads the thread's CPU clock only rarely, because that is a system
 /// call.
 ///
-/// The clock is not read for a turn whose wall time falls into the first histogram bucket, since its CPU time must fall
-/// there too. A longer turn is charged the CPU time since the last reading, capped at its wall time.
+/// A very short turn (one in the first histogram bucket) is charged its wall time, without reading the clock. A longer turn
+/// is charged the CPU time since the last reading, capped at its wall time.
 ///
-/// So the estimate is never too low. It may include the time of earlier short turns, but at most [`UNTOLD_NS`]. This
-/// assumes that the unmeasured work between two turns takes at most [`BETWEEN_NS`].
+/// The estimate is never too low. It can be too high by up to [`UNTOLD_NS`], because it may include earlier short turns.
+/// This bound assumes that the work between two turns takes at most [`BETWEEN_NS`].
 #[derive(Debug, Default)]
 pub struct Meter {
     /// CPU time when it was asked for last.
@@ -71,8 +71,8 @@ impl Meter {
         used.min(wall_ns)
     }
 
-    /// Tells the meter that the thread does unmeasured work before the next turn, so that the CPU time estimate allows for
-    /// it.
+    /// Tells the meter that the thread will do other work before the next turn. The meter allows for that work when it
+    /// estimates CPU time.
     pub fn pause(&mut self) {
         self.untold_ns += BETWEEN_NS;
     }

@@ -57,7 +57,8 @@ pub struct PlannedRow {
 /// Where each key stands among the rows.
 type ByKey = SplitMap<(ShardId, Arc<[u8]>), usize>;
 
-/// The checked rows of a statement. Dropping it before the append releases their write intents.
+/// The write plan of a statement: its validated and locked row changes. If the plan is dropped before it is appended to the
+/// WAL, the rows' write intents are released.
 pub struct Plan<'a> {
     state: &'a State,
     /// [`State::index_added_ts`] before the first row was checked.
@@ -137,8 +138,8 @@ impl State {
         }
     }
 
-    /// Waits until the logged rows that a write was computed from are durable. Returns false if one of them was aborted;
-    /// the write must then be computed again.
+    /// Waits until the earlier writes that a write depends on are durable. Returns false if one of them was aborted; the
+    /// dependent write must then be computed again.
     pub async fn are_durable(
         &self,
         dependencies: &Dependencies,
@@ -189,15 +190,15 @@ impl State {
         Ok(Some(plan))
     }
 
-    /// Whether an explicit transaction holds the lock on the row. Such a lock can last a long time, so the control plane
-    /// then uses a cancellable wait.
+    /// Whether an explicit transaction holds the lock on the row. Such a lock can last a long time, so an autocommit write
+    /// does not wait for it on the core. The control plane uses a cancellable wait instead.
     pub fn is_held_open(&self, table: &Table, key: &[u8]) -> bool {
         let holder = table.intents.borrow().holder(key);
         holder.is_some_and(|txn| self.open.borrow().contains_key(&txn))
     }
 
-    /// Appends the records of a write plan to the WAL. Returns `None` if a row that it depends on was aborted or an index
-    /// was added; the write must then be planned again.
+    /// Appends the records of a write plan to the WAL. Returns `None` if the write must be planned again, because an index
+    /// was added or an earlier write that it depends on was aborted.
     pub async fn log_plan<'a>(
         &self,
         mut plan: Plan<'a>,
@@ -265,7 +266,7 @@ impl State {
         Ok(())
     }
 
-    /// Builds the WAL records for the effects in `parts`, without their commit timestamp.
+    /// Builds the WAL records for the row changes in `parts`. The records have no commit timestamp yet.
     pub async fn drafts(&self, parts: &[Part], statement: &Statement) -> Vec<Draft> {
         let mut drafts = Vec::with_capacity(parts.len());
         for part in parts {
@@ -534,8 +535,10 @@ pub fn row_effect(
     }
 }
 
-/// Computes the row that results from a write: `None` if nothing changes, and `Some(None)` if the row is deleted. `again`
-/// means that the batch has already written this key. A row that has expired by `now_us` counts as absent.
+/// Computes the row that results from applying a write to `current`. Returns `None` if nothing changes, and `Some(None)` if
+/// the row is deleted.
+///
+/// `again` is true if the batch has already written this key. A row that has expired by `now_us` counts as absent.
 pub fn decide(
     table: &Table,
     row: &RowWrite,

@@ -19,7 +19,8 @@ pub fn large_bytes(image: &[u8]) -> Result<usize> {
     }
 }
 
-/// A large row that is being reassembled from its stub and the pieces of its out-of-line values, last piece first.
+/// Reassembles a large row from its stub (the row without its out-of-line values) and the pieces of those values. The
+/// pieces are added in reverse order.
 pub struct Assembly {
     row: Arc<[u8]>,
     /// Each value's position among the out-of-line bytes, and its start in the row.

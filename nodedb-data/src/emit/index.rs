@@ -25,16 +25,17 @@ use crate::wal::{
     list_segments,
 };
 
-/// The approximate size of the WAL frames that one block of the log index covers, in bytes.
+/// The approximate number of WAL bytes that one entry (block) of the sparse WAL index covers.
 pub const BLOCK_BYTES: u64 = 256 << 10;
 
-/// An entry of the log index: consecutive WAL frames of one segment, with the range of their commit timestamps.
+/// An entry of the sparse WAL index. It covers consecutive frames of one WAL segment, and records the range of their commit
+/// timestamps.
 #[derive(Clone, Copy, Debug)]
 pub struct Block {
     pub from: Position,
     pub to: Position,
     pub bytes: u64,
-    /// The largest commit timestamp of a user collection in the block, or 0 if there is none.
+    /// The largest timestamp among the block's commits to user collections, or 0 if there are none.
     pub max_ts: CommitTs,
     /// Of the smallest; `u64::MAX`: there is none.
     min_ts: CommitTs,
@@ -45,7 +46,8 @@ pub struct Block {
     stamp: Option<CommitTs>,
 }
 
-/// The index of one WAL chain, as far as the chain has been scanned.
+/// The sparse index from commit timestamps to positions in one WAL chain. It covers the part of the chain that has been
+/// scanned so far.
 pub struct ChainIndex {
     pub chain: Chain,
     indexed: Position,
@@ -82,8 +84,10 @@ impl LogIndex {
         }
     }
 
-    /// Indexes about `bytes_max` bytes of the WAL written since the last call, and forgets removed segments. Returns the
-    /// bytes read, and whether the index has caught up. `log_end` returns the durable end of a core's current chain.
+    /// Brings the WAL index up to date, reading about `bytes_max` bytes of new WAL at most, and forgets removed segments.
+    /// Returns the number of bytes read, and whether the index has caught up.
+    ///
+    /// `log_end` returns the position up to which a given core's current WAL is durable.
     pub async fn refresh(
         &mut self,
         log_end: impl Fn(u16) -> Option<Position>,
@@ -182,8 +186,8 @@ impl LogIndex {
         chain.is_some_and(|c| c.chain.segments.contains(&at.segment()))
     }
 
-    /// Returns the oldest commit timestamp such that the WAL still has all commits at or after it. The module's
-    /// documentation explains how the timestamp is found.
+    /// Returns the timestamp from which the WAL is complete: it still has every commit at or after that timestamp. The
+    /// module's documentation explains how the timestamp is found.
     pub fn complete_from(&self) -> CommitTs {
         let mut from = CommitTs(0);
         let oldest = self.chains.keys().next().map_or(1, |id| id.epoch);
@@ -227,8 +231,8 @@ impl LogIndex {
         found.min().map_or(CommitTs(u64::MAX), |(_, stamp)| stamp)
     }
 
-    /// Returns the oldest commit timestamp that is still covered if only the newest `bytes` of WAL are retained. Returns 0
-    /// if the whole WAL fits.
+    /// Returns the oldest commit timestamp that would remain if the WAL were cut to its newest `bytes` bytes. Returns 0 if
+    /// the whole WAL is within that size.
     pub fn kept_from(&self, bytes: u64) -> CommitTs {
         let blocks = || self.chains.values().flat_map(|c| &c.blocks);
         if blocks().map(|b| b.bytes).sum::<u64>() <= bytes {

@@ -61,15 +61,16 @@ type Frames = Rc<[(ChainId, Position)]>;
 pub struct EventLogConfig {
     pub data_dir: PathBuf,
     pub database: u64,
-    /// The number of the current server start. The WAL of this start is read only up to `log_ends`, which has one position
-    /// for each core.
+    /// A counter that identifies the current start of the server. The WAL written since this start is read only up to each
+    /// core's position in `log_ends`.
     pub epoch: u32,
     pub log_ends: Vec<Arc<AtomicU64>>,
-    /// The memory pool for the images of large rows.
+    /// The memory pool that is charged when large rows are reassembled from the WAL.
     pub memory: Arc<MemoryPool>,
 }
 
-/// Reads committed changes back from the WALs of all cores and server starts, in commit order, for change streams.
+/// Reads committed changes back from the WAL for change streams. It merges the logs of all cores into commit order,
+/// including logs from before a restart.
 pub struct LogReader {
     io: Rc<IoHandle>,
     log_ends: Vec<Arc<AtomicU64>>,

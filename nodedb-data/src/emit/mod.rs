@@ -86,8 +86,10 @@ impl Emitter {
         self.left_to_log.get()
     }
 
-    /// Whether skipped commits still have to be reported to the event plane, and the ring now has room for that message.
-    /// The core checks this before it sleeps. The event plane wakes a core whose ring it found full.
+    /// Whether the core can now tell the event plane about commits that did not fit into the event ring. True if such a
+    /// report is pending and the ring has room for it.
+    ///
+    /// The core checks this before it sleeps. If the event plane finds the ring full, it wakes the core.
     pub fn can_report_overflow(&self) -> bool {
         self.left_out.get().is_some() && self.ring.borrow().slots() > 0
     }
@@ -98,9 +100,10 @@ impl Emitter {
         pushed
     }
 
-    /// Publishes the watermark `low`, below which every commit has been emitted, and the position `log_end`, up to which
-    /// the WAL is durable. The watermark is stored last, so a reader that sees it can find those commits in the ring or in
-    /// the WAL.
+    /// Publishes the core's progress to the event plane. All commits below `low` have been emitted, and the WAL is durable
+    /// up to `log_end`.
+    ///
+    /// `low` is stored last, so a reader that sees it can find those commits in the ring or in the WAL.
     pub fn publish(&self, low: CommitTs, log_end: Position) {
         self.log_end.store(log_end.to_bits(), Ordering::SeqCst);
         // What was left out and not spoken of holds it down, or its absence would look final.
@@ -111,8 +114,9 @@ impl Emitter {
         }
     }
 
-    /// Lowers the published event watermark to at most `now`, so that readers do not assume that later commits have all
-    /// been emitted. Call it before taking a commit timestamp or voting at `now`.
+    /// Lowers the published event watermark to `now`, if it is higher. This keeps the event plane from treating a new
+    /// commit as already emitted. Call it before taking a commit timestamp, or before voting in a two-phase commit at
+    /// `now`.
     pub fn hold_low(&self, now: CommitTs) {
         if self.low.low.load(Ordering::Relaxed) > now.0 {
             self.low.low.store(now.0, Ordering::SeqCst);

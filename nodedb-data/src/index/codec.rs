@@ -44,7 +44,7 @@ impl<'a> Reader<'a> {
         self.at == self.bytes.len()
     }
 
-    /// The number of unread bytes. No valid count in the snapshot can exceed it.
+    /// Returns the number of unread bytes. An item count in the snapshot is invalid if it exceeds this number.
     pub fn left(&self) -> usize {
         self.bytes.len() - self.at
     }
@@ -104,7 +104,7 @@ pub fn sets_part<'a>(id: u64, sets: impl IntoIterator<Item = (u32, &'a RowSet)>)
     })
 }
 
-/// Reads one entry of a part that [`sets_part`] created, and adds its rows to `sets`.
+/// Reads one entry of a snapshot part that [`sets_part`] has written, and adds the entry's row ids to `sets`.
 pub fn read_set_entry(reader: &mut Reader<'_>, sets: &mut Sets) -> Result<()> {
     let rows = sets.entry(reader.u32()?).or_default();
     let (block, len) = read_block_head(reader)?;
@@ -115,7 +115,7 @@ pub fn read_set_entry(reader: &mut Reader<'_>, sets: &mut Sets) -> Result<()> {
     Ok(())
 }
 
-/// The encoded size in bytes of `len` ids of one block, without the block's four-byte header.
+/// Returns the encoded size in bytes of a row set block with `len` row ids, not counting the block's four-byte header.
 pub fn ids_bytes(len: usize) -> usize {
     (2 * len).min(BITMAP_BYTES)
 }

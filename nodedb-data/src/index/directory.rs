@@ -36,8 +36,8 @@ impl Directory {
         (found == first).then_some(page)
     }
 
-    /// Returns the page that holds the range of row ids beginning at `first`. It assumes that every range has `rows` ids,
-    /// and so avoids a search if there are no gaps between the ranges.
+    /// Returns the page that holds the range of row ids beginning at `first`, in a directory whose ranges all have `rows`
+    /// ids. If the ranges have no gaps between them, the page is found without a search.
     #[inline]
     pub fn get_spaced(&self, first: u32, rows: u32) -> Option<PageId> {
         let entries = self.blocks.get(&block_of(first))?;
@@ -48,8 +48,8 @@ impl Directory {
         }
     }
 
-    /// Returns the last range of row ids that begins at or before `row`. Only ranges in the same block of ids as `row` are
-    /// considered.
+    /// Returns the last range of row ids that begins at or before `row`. Only ranges in the same block of 65,536 ids as
+    /// `row` are considered.
     pub fn floor(&self, row: u32) -> Option<Entry> {
         let entries = self.blocks.get(&block_of(row))?;
         let behind = entries.partition_point(|(first, _)| *first <= row);

@@ -28,10 +28,10 @@ use crate::executor::message_of;
 use crate::pace::{Budget, Turn};
 use crate::row_set::{BlockSet, RowSet};
 
-/// A prepared predicate of some index method.
+/// A type-erased predicate that an index method has prepared for evaluation.
 pub struct Source(Box<dyn Any>);
 
-/// A prepared ranking of some index method.
+/// A type-erased ranking that an index method has prepared, such as a search by distance or by text score.
 pub struct Ranking(Box<dyn Any>);
 
 /// The type-erased state of a scan that hashes all entries of an index, for `CHECK COLLECTION`.
@@ -54,7 +54,7 @@ pub(crate) fn share<E: IndexMethod>(method: E) -> Result<SharedIndex> {
     Ok(Erased::shared(method.pages().clone(), Ok(method)))
 }
 
-/// Creates an index that is invalid from the start, with the given cause.
+/// Creates an index that is already marked invalid. `cause` is the error that made it so.
 pub(super) fn invalid(pages: Pages, cause: Failure) -> SharedIndex {
     // The type of a method that is absent does not matter.
     Erased::<super::ordered::Ordered>::shared(pages, Err(cause))
@@ -143,7 +143,7 @@ pub trait DynIndexMethod {
     /// Why the index is invalid, if it is.
     fn cause(&self) -> Option<&Failure>;
 
-    /// Fails with the cause if the index is invalid.
+    /// If the index is invalid, fails with the error that made it so.
     fn check_valid(&self) -> Result<()> {
         self.cause().cloned().map_or(Ok(()), Err)
     }

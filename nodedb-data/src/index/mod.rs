@@ -88,8 +88,8 @@ fn make(index: &Index, collection: &Collection, pages: Pages) -> Result<SharedIn
     }
 }
 
-/// The three-valued result of a predicate for one block: the rows where it is true and the rows where it is unknown. The
-/// two sets are disjoint. For all other live rows the predicate is false.
+/// The three-valued result of a predicate for one block of row ids: the rows where it is true and the rows where it is
+/// unknown. The two sets are disjoint. For all other live rows the predicate is false.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Truth {
     pub yes: BlockSet,
@@ -103,8 +103,8 @@ pub struct Estimate {
     pub rows: u64,
     /// The work units needed before the next block can be evaluated. It is 0 once the predicate is fully prepared.
     pub setup: u64,
-    /// The work units, in addition to `setup`, for evaluating the predicate for all rows. The cost is lower if fewer rows
-    /// are wanted.
+    /// The work units for evaluating the predicate for all rows, not counting `setup`. Evaluating it for only some rows
+    /// costs less.
     pub whole: u64,
     /// The work units for evaluating the predicate on a single row, not counting the read of the row.
     pub row: u32,
@@ -114,14 +114,17 @@ pub struct Estimate {
 /// with statistics.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Ranked {
-    /// The best `k` rows and all rows that tie with the k-th, as (score, row id), best first. Ties are in any order, and
-    /// rows without a score are left out. A score is NaN only if the measure itself is, and NaN ranks last.
+    /// The best `k` rows as (score, row id), best first, plus all rows that tie with the k-th. Ties are in any order. Rows
+    /// without a score are left out.
+    ///
+    /// A score is NaN only if the row's distance or relevance really is NaN. Such rows rank last.
     pub rows: Vec<(f64, u32)>,
     /// The name of the ranking strategy, for display, such as `scan`.
     pub how: &'static str,
     /// The number of candidate rows that the ranking chose from.
     pub seen: u64,
-    /// The number of candidate rows that were scored. The other candidates were ruled out by a bound.
+    /// The number of candidate rows whose score was computed. The others were skipped because a bound on their score ruled
+    /// them out.
     pub scored: u64,
     /// The statistics of the HNSW graph search, if the ranking used the graph of a vector index.
     pub walked: Option<Walked>,
@@ -162,8 +165,8 @@ pub fn mix(hashes: &mut Hashes, surrogate: u32, hash: u64) {
 
 /// An index of one collection on one shard.
 pub trait IndexMethod: 'static {
-    /// A predicate that is prepared for this index: its constants are encoded and any search text is analysed. It also
-    /// holds the cursor for evaluating the predicate block by block.
+    /// A predicate that has been prepared for evaluation with this index, by encoding its constants and analysing any
+    /// search text. It also holds the position of the block-by-block evaluation.
     type Source: 'static;
     /// A prepared ranking, with the state of its execution.
     type Ranking: 'static;
@@ -172,8 +175,8 @@ pub trait IndexMethod: 'static {
 
     fn pages(&self) -> &Pages;
 
-    /// [Pins](Pages::pin) the pages that [`IndexMethod::apply`] needs for this change. If all of them are in memory,
-    /// `apply` follows in the same turn. Otherwise `pin` is called again.
+    /// [Pins](Pages::pin) the pages that [`IndexMethod::apply`] needs for this row change. If all of them are in memory,
+    /// the core calls `apply` in the same turn. Otherwise it calls `pin` again later.
     fn pin(
         &self,
         surrogate: Surrogate,
@@ -198,15 +201,15 @@ pub trait IndexMethod: 'static {
     /// [`IndexMethod::apply`].
     fn check_row(&self, row: &RowView<'_>) -> Result<()>;
 
-    /// Whether the index can accept a row with this out-of-line value. Indexes cannot read out-of-line values, so the index
-    /// must not need the value's contents.
+    /// Whether the index can accept a row that has this out-of-line value. Indexes cannot read such values, so this is true
+    /// only if the index does not need the value's contents.
     fn takes_unread(&self, value: &OutOfLine) -> bool {
         let _ = value;
         false
     }
 
-    /// Waits until the index can accept another row. A busy core has no time for [`IndexMethod::work`], so an index that is
-    /// behind does some of that work here (backpressure).
+    /// Waits until the index can accept another row (backpressure). An index with a backlog does some of its background
+    /// work in this call, because a busy core has no time for [`IndexMethod::work`].
     fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()> {
         let _ = turn;
         Poll::Ready(())
@@ -224,7 +227,7 @@ pub trait IndexMethod: 'static {
         Ok(None)
     }
 
-    /// The first block at or above `from` in which the predicate may be true for a row.
+    /// Returns the first block of row ids at or after `from` that may contain a matching row, or `None` if there is none.
     fn poll_next_block(
         &self,
         source: &mut Self::Source,
@@ -273,22 +276,25 @@ pub trait IndexMethod: 'static {
         Err(Failure::internal("the index does not rank"))
     }
 
-    /// Tells the ranking that it may omit rows with a worse score than `score`, because the caller already has enough rows
-    /// that are at least as good. It is called before the ranking begins, if at all.
+    /// Tells the ranking that it may omit rows that score worse than `score`. The caller already has enough rows that are
+    /// at least as good. This optional call must come before the ranking begins.
     fn confine(&self, ranking: &mut Self::Ranking, score: f64) {
         let _ = (ranking, score);
     }
 
-    /// Tries to push a predicate of this index into the ranking, without building the predicate's row set. If it returns
-    /// true, the ranking leaves out the rows that do not match, and all matching rows have a score. It is called before the
-    /// ranking begins, if at all.
+    /// Tries to make the ranking apply a predicate of the same index itself, so that the predicate's row set need not be
+    /// built. Returns true on success. The ranking then skips rows that do not match, and every matching row has a score.
+    ///
+    /// This optional call must come before the ranking begins.
     fn restrict(&self, ranking: &mut Self::Ranking, source: &Self::Source) -> bool {
         let _ = (ranking, source);
         false
     }
 
-    /// Returns the best `k` rows among `allowed`. `allowed` holds live rows. Some may have changed since the ranking was
-    /// prepared, and the caller corrects the result for those. `allowed` and `k` are the same in all calls of one ranking.
+    /// Ranks the live rows in `allowed` and returns the best `k`. `allowed` and `k` must be the same in all calls for one
+    /// ranking.
+    ///
+    /// Some rows may have changed since the ranking was prepared. The caller corrects the result for those.
     fn poll_rank(
         &self,
         ranking: &mut Self::Ranking,
@@ -306,9 +312,10 @@ pub trait IndexMethod: 'static {
         Err(Failure::internal("the index does not rank"))
     }
 
-    /// Returns this shard's share of the full-text statistics, as of the latest applied commit. Scoring needs these
-    /// statistics from all shards. If `of` is given, only the rows in that set are counted. `ranking` was prepared only for
-    /// this call.
+    /// Returns this shard's full-text statistics, as of the latest applied commit. Scoring needs the statistics of all
+    /// shards.
+    ///
+    /// If the row set `of` is given, only its rows are counted. The caller prepares `ranking` just for this call.
     fn poll_statistics(
         &self,
         ranking: &mut Self::Ranking,
@@ -366,12 +373,14 @@ pub trait IndexMethod: 'static {
         Err(Failure::internal("the index does not order"))
     }
 
-    /// Returns the XOR of the 64-bit hashes of (row id, entry) over the index entries that this row must have, or 0 if it
-    /// has none. `CHECK COLLECTION` compares it with [`IndexMethod::poll_hashes`].
+    /// Computes the checksum of the index entries that this row should have, or 0 if it should have none. The checksum is
+    /// the XOR of the 64-bit hashes of each (row id, entry) pair. `CHECK COLLECTION` compares it with
+    /// [`IndexMethod::poll_hashes`].
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64>;
 
-    /// Hashes the entries that the index actually holds, in the way that [`IndexMethod::row_hash`] does, and XORs them into
-    /// `hashes` by chunk. Each call adds the entries that it has scanned since the last call.
+    /// Computes checksums of the entries that the index actually holds, using the same hash as [`IndexMethod::row_hash`].
+    /// Each call continues the scan and XORs the new entries into `hashes`, which has one checksum for each chunk of row
+    /// ids.
     fn poll_hashes(
         &self,
         hash_scan: &mut Self::HashScan,
@@ -392,14 +401,13 @@ pub trait IndexMethod: 'static {
         Ok(())
     }
 
-    /// Whether the index has a backlog of applied rows that slows queries until [`IndexMethod::work`] has processed it.
-    /// Such work gets a share of even a busy core, and an index build waits for it.
+    /// Whether the index has a backlog of rows that [`IndexMethod::work`] must still process. Queries are slower until
+    /// then. Even a busy core gives time to such a backlog, and an index build waits for it.
     fn is_behind(&self) -> bool {
         false
     }
 
-    /// Does the pending work of an index that [is behind](IndexMethod::is_behind), for about one row. Returns false if no
-    /// such work is left.
+    /// Processes about one row of the [index's backlog](IndexMethod::is_behind). Returns false if the backlog is empty.
     fn catch_up(&mut self, budget: &Budget) -> Step<bool> {
         let _ = budget;
         Ok(false)
@@ -410,22 +418,23 @@ pub trait IndexMethod: 'static {
         (0, 0)
     }
 
-    /// Makes the next [`IndexMethod::save`] cheap, by finishing or sealing data that would otherwise have to be copied. It
-    /// runs in earlier turns than `save`, so commits may come in between.
+    /// Prepares the index so that the next [`IndexMethod::save`] has little data to copy, by finishing pending data or
+    /// making it immutable. More commits may be applied between this call and `save`.
     fn poll_prepare_save(&mut self, turn: &Turn<'_>) -> Poll<Result<()>> {
         let _ = turn;
         Poll::Ready(Ok(()))
     }
 
-    /// Takes a snapshot of the index for a checkpoint, between two commits; see [`snapshot`]. It
-    /// must return at once and copy at most about 1 MiB. `None`: the index has no snapshot and is
-    /// rebuilt from the rows at a start.
+    /// Takes a [`snapshot`] of the index for a checkpoint. It is called between two commits, must return at once, and may
+    /// copy at most about 1 MiB.
+    ///
+    /// Returns `None` if the index has no snapshot. It is then rebuilt from the rows at startup.
     fn save(&mut self) -> Result<Option<IndexSnapshot>> {
         Ok(None)
     }
 
-    /// The version that the snapshot's header begins with. An index whose snapshot has another
-    /// version is rebuilt from the rows.
+    /// Returns the format version of this index method's snapshots, which is the first field of their header. An index
+    /// whose snapshot has another version is rebuilt from the rows.
     fn snapshot_version(&self) -> u16 {
         0
     }

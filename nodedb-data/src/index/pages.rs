@@ -38,7 +38,8 @@ const READS_MAX: usize = 16;
 
 /// A type that can be stored in an index page.
 pub trait Content: Any {
-    /// Appends the encoded page to `out`: at least one byte and at most [`crate::store::extent::EXTENT_BYTES_MAX`].
+    /// Encodes the page and appends it to `out`. The encoding must be between 1 and
+    /// [`crate::store::extent::EXTENT_BYTES_MAX`] bytes long.
     fn encode(&self, out: &mut Vec<u8>);
 
     /// Decodes a page that [`Content::encode`] wrote. Fails with XX001 for invalid bytes.
@@ -211,8 +212,8 @@ impl Pages {
         self.decoded(id, page)
     }
 
-    /// Changes a page that is pinned, or was added or read in this turn. The page is copied first if a reader or a
-    /// checkpoint holds it.
+    /// Calls `change` to modify a page. The page must be pinned, or have been added or read in this turn. If a reader or a
+    /// checkpoint holds the page, it is copied first.
     pub fn change<T: Content + Clone, R>(
         &self,
         id: PageId,
@@ -288,8 +289,8 @@ impl Pages {
         self.0.last_part.set(parts.max().unwrap_or(0));
     }
 
-    /// Reads a page id (4 bytes) from a directory in a snapshot, and marks the page as referenced. Fails with XX001 if the
-    /// page does not exist or was referenced before.
+    /// Reads a page id (4 bytes) from a page directory in an index snapshot, and marks that page as in use. Fails with
+    /// XX001 if the page does not exist or is already marked.
     pub fn adopt(&self, reader: &mut Reader<'_>) -> Result<PageId> {
         let id = reader.u32()?;
         match self.0.unreferenced.borrow_mut().remove(id) {
@@ -298,7 +299,8 @@ impl Pages {
         }
     }
 
-    /// Releases the loaded pages that no directory refers to. Call it after all directories of the snapshot are read.
+    /// Frees the pages of a loaded snapshot that none of the index's page directories refers to. Call it after all page
+    /// directories have been read.
     pub fn release_unreferenced(&self) {
         let unreferenced = self.0.unreferenced.take();
         self.0
@@ -308,7 +310,8 @@ impl Pages {
     }
 }
 
-/// The pages, in order, of an immutable index structure such as a sorted run. Dropping the list releases the pages.
+/// An ordered list of the pages of an immutable index structure, such as a sorted run. Dropping the list releases the
+/// pages.
 pub struct PageList {
     pages: Pages,
     ids: Vec<PageId>,

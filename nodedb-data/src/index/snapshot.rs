@@ -44,7 +44,8 @@ pub struct IndexSnapshot {
 }
 
 impl IndexSnapshot {
-    /// Creates a snapshot whose header consists of the version (2 bytes), the number of parts (4 bytes) and `more`.
+    /// Creates an index snapshot. Its header consists of the version (2 bytes), the number of parts (4 bytes), and then the
+    /// bytes in `more`.
     pub fn new(version: u16, more: &[u8], parts: Vec<SnapshotPart>) -> IndexSnapshot {
         let count = parts.len() as u32;
         let header = [&version.to_le_bytes()[..], &count.to_le_bytes(), more].concat();
@@ -100,7 +101,8 @@ impl SnapshotPart {
         }
     }
 
-    /// Creates a part with `count` entries. `entry` encodes the entry with a given number.
+    /// Creates a snapshot part with `count` entries. The callback `entry` receives the position of an entry and encodes
+    /// that entry.
     pub fn list(
         id: u64,
         count: usize,
@@ -114,8 +116,8 @@ impl SnapshotPart {
         })
     }
 
-    /// Encodes the part's entries from `cursor` on into `out`, until `out` has at least `enough` bytes. Returns true if
-    /// more entries may follow.
+    /// Encodes the part's entries into `out`, starting at `cursor`. Stops once `out` has at least `enough` bytes. Returns
+    /// true if more entries may follow.
     pub fn write(
         &self,
         cursor: &mut u64,
@@ -177,7 +179,7 @@ thread_local! {
     pub static VERSIONS_AHEAD: std::cell::Cell<u16> = const { std::cell::Cell::new(0) };
 }
 
-/// The header with [`VERSIONS_AHEAD`] added to its version.
+/// Adds [`VERSIONS_AHEAD`] to the version in an index snapshot's header, and returns the header.
 #[cfg(test)]
 pub fn of_other_version(mut header: Vec<u8>) -> Vec<u8> {
     if let Some(version) = header.first_chunk_mut() {

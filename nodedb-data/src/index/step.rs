@@ -62,8 +62,8 @@ pub fn poll<T>(turn: &Turn<'_>, mut step: impl FnMut() -> Step<T>) -> Poll<Resul
     }
 }
 
-/// Discards the result of a step that no task waits for. If the step missed a page, starts to read that page for the next
-/// try. An error is not reported here, but by the page's next reader.
+/// Discards the result of a step of index work that no task waits for. If the step needed a page that is not in memory,
+/// starts reading that page for the next try. A read error is reported to the page's next reader.
 pub fn leave<T>(step: Step<T>) {
     if let Err(Stop::PageMiss(miss)) = step {
         drop(miss.fetch());

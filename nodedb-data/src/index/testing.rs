@@ -15,12 +15,13 @@ use crate::store::page_table::{PageTable, Pageable};
 /// Pages that a step may need at once.
 const READABLE: usize = 6;
 
-/// Creates index pages for tests in which every read is a page miss, except for the last few pages read.
+/// Creates a page store for index tests. Only the last few pages read stay in memory; reading any other page is a page
+/// miss.
 pub fn pages() -> Pages {
     Pages::new(&BufferPool::forgetful(READABLE))
 }
 
-/// Pages that are always in memory.
+/// Creates a page store for index tests that keeps all its pages in memory.
 pub fn resident_pages() -> Pages {
     Pages::new(&BufferPool::alone(usize::MAX, false))
 }
@@ -93,8 +94,8 @@ pub fn write_part(part: &SnapshotPart, units: u32) -> Vec<u8> {
     out
 }
 
-/// Serializes an index snapshot as a checkpoint would write it. Asserts that parts whose ids are also in `before` have the
-/// same bytes.
+/// Serializes an index snapshot as a checkpoint would write it. `before` is an earlier snapshot: if a part has the same id
+/// in both, the call asserts that its bytes are unchanged.
 pub fn write(
     (saved, pages): &(IndexSnapshot, PageTable<Page>),
     before: Option<&SavedIndex>,

@@ -85,13 +85,13 @@ impl Top {
         }
     }
 
-    /// The k-th score, once there are k rows.
+    /// Returns the k-th smallest score, or `None` if fewer than k rows have been collected.
     pub(in crate::index) fn kth(&self) -> Option<f64> {
         let worst = self.best.peek().filter(|_| self.best.len() >= self.k);
         worst.map(|(score, _)| score.0)
     }
 
-    /// The rows so far, in any order.
+    /// Iterates over the rows that have been collected so far, in any order.
     pub(in crate::index) fn rows(&self) -> impl Iterator<Item = u32> {
         let best = self.best.iter().map(|(_, row)| *row);
         best.chain(self.ties.iter().map(|(_, row)| *row))

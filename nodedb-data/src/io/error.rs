@@ -9,9 +9,9 @@ use nodedb_types::{Failure, SqlState};
 pub enum IoErrorKind {
     NotFound,
     Exists,
-    /// The device or the quota is full: the work is abandoned and may be tried again later (W1).
+    /// The disk is full or the quota is exceeded. The operation is abandoned and may be retried later (W1).
     NoSpace,
-    /// No file descriptor is left. Nothing was done, so it is handled like a full device.
+    /// The process has run out of file descriptors. The operation had no effect, so the error is handled like a full disk.
     NoDescriptor,
     /// This backend does not have the file open. It was closed already, or it belongs to another backend.
     NotOpen,
@@ -35,7 +35,7 @@ pub enum Stage {
     Close,
 }
 
-/// A failed operation.
+/// The error of a failed file operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IoError {
     pub kind: IoErrorKind,
@@ -66,8 +66,8 @@ impl IoError {
         IoError::from_errno(errno, stage)
     }
 
-    /// Whether the error is a full disk or a lack of file descriptors, after which the file's state is still known. A sync
-    /// that reports a full disk does not count, because it may have dropped pages like any failed sync.
+    /// Whether the operation failed for lack of disk space or file descriptors, and left the file in a known state. It is
+    /// false for a sync that reports a full disk, because any failed sync may have dropped pages.
     pub fn is_no_space(&self) -> bool {
         self.kind == IoErrorKind::NoSpace && self.stage != Stage::Sync
             || self.kind == IoErrorKind::NoDescriptor

@@ -51,7 +51,7 @@ impl IoHandle {
         })
     }
 
-    /// Collects finished operations and wakes their tasks. Never blocks. Returns their number.
+    /// Collects the finished I/O operations, wakes their tasks, and returns the number of operations. It never blocks.
     pub fn poll(&self) -> usize {
         let mut reaped = std::mem::take(&mut self.inner.borrow_mut().reaped);
         self.inner.borrow_mut().io.reap(&mut reaped);
@@ -63,7 +63,7 @@ impl IoHandle {
         count
     }
 
-    /// Parks until an operation may have finished, the core's eventfd was written, or `timeout`.
+    /// Blocks the thread until an I/O operation may have finished, the core's eventfd is written, or `timeout` has passed.
     pub fn wait(&self, timeout: Option<Duration>) {
         self.inner.borrow_mut().io.wait(timeout);
     }
@@ -223,7 +223,7 @@ impl IoHandle {
             .map(drop)
     }
 
-    /// Names in a directory, ascending. At start-up only (see [`IoOp::ListDir`]).
+    /// Lists the names in a directory, in ascending order. Use it only at start-up (see [`IoOp::ListDir`]).
     pub async fn list_dir(&self, path: impl Into<PathBuf>) -> Result<Vec<String>, IoError> {
         match self
             .submit(IoOp::ListDir { path: path.into() })
@@ -295,7 +295,7 @@ fn bytes(value: IoValue) -> u64 {
     }
 }
 
-/// An operation in flight.
+/// The future of an I/O operation that is in flight.
 #[must_use = "dropping it forgets the operation's result"]
 pub struct PendingIo<'a> {
     handle: &'a IoHandle,

@@ -94,7 +94,8 @@ impl OpenMode {
     }
 }
 
-/// One operation. Paths are absolute or relative to the process; offsets and lengths are bytes.
+/// One file I/O operation. Paths are absolute or relative to the process's working directory. Offsets and lengths are in
+/// bytes.
 #[derive(Debug)]
 pub enum IoOp {
     /// Opens a file. Yields [`IoValue::File`].
@@ -109,7 +110,7 @@ pub enum IoOp {
         offset: u64,
         buf: AlignedBuf,
     },
-    /// Writes the buffer's whole length. With `sync` the file's data is durable when it completes.
+    /// Writes the whole buffer to the file. If `sync` is set, the file's data is durable once the operation completes.
     Write {
         file: FileId,
         offset: u64,
@@ -120,11 +121,11 @@ pub enum IoOp {
     Sync {
         file: FileId,
     },
-    /// Makes the names in a directory durable.
+    /// Syncs a directory, which makes its entries durable.
     SyncDir {
         path: PathBuf,
     },
-    /// Reserves space from 0 to `len` and grows the file to it.
+    /// Reserves disk space for the first `len` bytes of the file, and extends the file to that length.
     Allocate {
         file: FileId,
         len: u64,
@@ -157,8 +158,8 @@ pub enum IoOp {
     Size {
         file: FileId,
     },
-    /// Gets the free space that this process may use on the file system of a directory. Yields [`IoValue::Bytes`], with the
-    /// largest possible number if the file system does not report it.
+    /// Gets the free disk space that this process may use, on the file system that holds a directory. Yields
+    /// [`IoValue::Bytes`]. If the file system does not report its free space, the value is the largest possible number.
     FreeSpace {
         path: PathBuf,
     },
@@ -187,15 +188,15 @@ pub struct Completion {
 
 /// A core's access to files. Owned by one thread and used from it alone.
 pub trait Io {
-    /// Starts an operation; it may be held back until the next [`Io::reap`] or [`Io::wait`].
+    /// Starts an I/O operation. The backend may delay it until the next call of [`Io::reap`] or [`Io::wait`].
     fn submit(&mut self, token: Token, op: IoOp);
 
     /// Submits queued operations to the kernel and appends finished operations to `out`, without blocking. Returns how many
     /// were appended.
     fn reap(&mut self, out: &mut Vec<Completion>) -> usize;
 
-    /// Blocks until an operation may have finished, the core's eventfd was written (which it
-    /// resets) or `timeout` has passed. May return early; the caller looks again.
+    /// Blocks until an I/O operation may have finished, the core's eventfd is written, or `timeout` has passed. It resets
+    /// the eventfd. It may return early, so the caller must check again.
     fn wait(&mut self, timeout: Option<Duration>);
 
     /// Operations submitted and not yet reaped.

@@ -22,7 +22,7 @@ pub(super) const FILE_MODE: u32 = 0o600;
 /// Mode of new directories.
 pub(super) const DIR_MODE: u32 = 0o700;
 
-/// Runs `op`. `file` is the open file of operations that name one.
+/// Runs an I/O operation with blocking system calls. `file` is the open file that the operation works on, if it needs one.
 pub(super) fn run(op: IoOp, file: Option<&File>) -> (Result<Done, IoError>, Option<AlignedBuf>) {
     let stage = op.stage();
     let os = |error: std::io::Error| from_std(&error, stage);
@@ -79,7 +79,7 @@ pub(super) fn run(op: IoOp, file: Option<&File>) -> (Result<Done, IoError>, Opti
     (result, None)
 }
 
-/// The flags of open(2), without O_CLOEXEC.
+/// Returns the open(2) flags for `mode`. They do not include `O_CLOEXEC`.
 pub(super) fn open_flags(mode: OpenMode) -> i32 {
     let access = if mode.write {
         libc::O_RDWR

@@ -18,7 +18,7 @@ const WORDS: usize = BLOCK_IDS as usize / 64;
 
 type Words = [u64; WORDS];
 
-/// A set of ids within one block, each by its low 16 bits.
+/// A set of row ids within one block of 65,536 ids. It stores only the low 16 bits of each id.
 #[derive(Clone, PartialEq, Eq)]
 pub struct BlockSet(Form);
 
@@ -60,7 +60,7 @@ impl BlockSet {
         BlockSet(Form::Sparse(Vec::new()))
     }
 
-    /// Every id from `low` to `high`, both included.
+    /// Creates the set of all ids from `low` to `high`, inclusive.
     pub fn range(low: u16, high: u16) -> BlockSet {
         if low > high {
             return BlockSet::new();
@@ -256,8 +256,8 @@ impl BlockSet {
         }
     }
 
-    /// Returns the first 64-bit word of the set's bitmap that has an id at or above `low`, as the word's index and its
-    /// bits. Bit 0 stands for the id `64 * index`.
+    /// Finds the first 64-bit word of the set's bitmap that contains an id at or above `low`. Returns the word's index and
+    /// its bits. Bit 0 stands for the id `64 * index`.
     pub fn next_word(&self, low: u16) -> Option<(usize, u64)> {
         let (first, mask) = bit(low);
         match &self.0 {
@@ -296,7 +296,8 @@ impl BlockSet {
         }
     }
 
-    /// Appends the first `most` ids at or above `low` to `to`, as surrogates of `block`.
+    /// Appends up to `most` of the set's ids to `to`, starting at `low`. Each is expanded to a full 32-bit row id in
+    /// `block`.
     pub fn surrogates_from(&self, block: u16, low: u16, most: usize, to: &mut Vec<u32>) {
         let whole = |low: u16| u32::from(block) << 16 | u32::from(low);
         // Told apart here, not for each id.
@@ -306,13 +307,13 @@ impl BlockSet {
         }
     }
 
-    /// The ids as surrogates of `block`, ascending.
+    /// Iterates over the set in ascending order, and expands each id to a full 32-bit row id in `block`.
     pub fn surrogates(&self, block: u16) -> impl Iterator<Item = u32> + '_ {
         let base = u32::from(block) << 16;
         self.iter().map(move |low| base | u32::from(low))
     }
 
-    /// [`BlockSet::surrogates`] as a list.
+    /// Returns the set's ids as a list of full 32-bit row ids in `block`. See [`BlockSet::surrogates`].
     pub fn to_surrogates(&self, block: u16) -> Vec<u32> {
         let Form::Dense { words, .. } = &self.0 else {
             return self.surrogates(block).collect();
@@ -520,7 +521,7 @@ impl BlockBuilder {
         self.0[word] |= mask;
     }
 
-    /// Adds the ids of the set bits in `bits`. Bit 0 stands for the id `64 * at`.
+    /// Adds up to 64 ids that are given as a bitmask. Bit n of `bits` stands for the id `64 * at + n`.
     pub fn insert_word(&mut self, at: usize, bits: u64) {
         self.0[at] |= bits;
     }

@@ -13,7 +13,7 @@ use crate::chunks::Chunks;
 use crate::row_set::{BlockSet, RowSet};
 use crate::store::ids::IdRun;
 
-/// A position in the order in which changes were recorded.
+/// A position in a table's sequence of row changes. A reader uses it to ask which rows have changed since then.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Mark(u64);
 
@@ -70,7 +70,7 @@ impl Changes {
         Mark(self.first + self.log.len() as u64)
     }
 
-    /// Rows of a block with a version above `snapshot`.
+    /// Returns the rows of a block that were written or deleted after `snapshot`.
     pub fn since(&self, snapshot: CommitTs, block: u16) -> BlockSet {
         if self.newest <= snapshot {
             return BlockSet::new();
@@ -85,7 +85,7 @@ impl Changes {
         above.flat_map(|change| change.ids.lows()).collect()
     }
 
-    /// The first block at or above `from` with a row that has a version above `snapshot`.
+    /// Returns the first block at or above `from` with a row that was written or deleted after `snapshot`.
     pub fn next_block(&self, snapshot: CommitTs, from: u16) -> Option<u16> {
         if self.newest <= snapshot {
             return None;
@@ -101,8 +101,8 @@ impl Changes {
             .map(|(block, _)| *block)
     }
 
-    /// Returns the rows that changed at or after `mark`, whatever their commit timestamps. Changes that were trimmed since
-    /// then are missing, but a reader that still holds its snapshot does not need them.
+    /// Returns the rows that changed at or after `mark`, regardless of their commit timestamps. Changes that
+    /// [`Changes::trim`] has discarded are left out. A reader that still holds its snapshot does not need them.
     pub fn after(&self, mark: Mark) -> RowSet {
         let skip = (mark.0.saturating_sub(self.first) as usize).min(self.log.len());
         let rows = self.log.iter_from(skip);

@@ -34,7 +34,7 @@ pub(super) struct Columns {
     purpose: Purpose,
 }
 
-/// Name and type of each input.
+/// Returns the name and type of the table column that each input reads.
 pub(super) fn named(of: &Collection, inputs: &[Input]) -> Result<Vec<(String, DataType)>> {
     let named = |input: &Input| match of.columns.get(input.column) {
         Some(column) => Ok((column.name.clone(), column.data_type)),

@@ -18,8 +18,8 @@ use crate::pace::{Budget, Turn};
 
 /// The destination of the frames of one reply.
 pub trait Sink {
-    /// Takes the reply frame out of `frame` and sends it, if the reader has granted credit. Otherwise returns `Pending`,
-    /// and wakes the task when there may be credit.
+    /// Sends the reply frame in `frame`, leaving `None` there, if the reader has granted flow-control credit. Without
+    /// credit it returns `Pending`, and the task is woken when credit may be available.
     fn poll_send(&mut self, frame: &mut Option<Frame>, cx: &mut TaskContext<'_>) -> Poll<()>;
 
     /// Whether the reader of the reply has gone away.
@@ -99,7 +99,7 @@ impl Context {
         Some(self.cpu_ns.get() + self.host.cpu_ns().saturating_sub(began))
     }
 
-    /// Fails with 57014 when the reader has gone or the statement's time is up.
+    /// Fails with 57014 if nobody reads the reply any more, or if the statement has timed out.
     pub fn check(&self) -> Result<()> {
         if self.sink.borrow().is_cancelled() {
             return Err(Failure::new(
@@ -126,7 +126,8 @@ impl Context {
         self.check()
     }
 
-    /// Evaluates an expression; on another thread if that is too long for a turn.
+    /// Evaluates an expression for each row of the batch. If that takes too long for a turn, the evaluation moves to
+    /// another thread.
     pub async fn evaluate(
         &self,
         expression: &Arc<dyn BatchExpression>,
@@ -156,7 +157,7 @@ impl Context {
             .await
     }
 
-    /// Sends a frame, waiting for credit.
+    /// Sends a reply frame. It first waits until the reader has granted flow-control credit.
     pub async fn send(&self, frame: Frame) -> Result<()> {
         let mut frame = Some(frame);
         poll_fn(|cx| {

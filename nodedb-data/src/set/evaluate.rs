@@ -27,10 +27,11 @@ use crate::row_set::BlockSet;
 /// Selects the row versions against which the predicates of a set expression are evaluated.
 #[derive(Clone, Copy)]
 pub(super) enum EvaluatedState<'a> {
-    /// The latest applied state. Results are meaningless for rows that changed since the snapshot (the set U).
+    /// Evaluates against the latest applied version of each row. The results are meaningless for rows that have changed
+    /// since the snapshot (the set U).
     Applied,
-    /// The given rows have changed since the snapshot (they are in the set U). Each is evaluated on its own, in the version
-    /// that the snapshot sees.
+    /// Evaluates the given rows one by one, each in the version that the snapshot sees. These rows have changed since the
+    /// snapshot (they are in the set U).
     Visible(&'a BlockSet),
 }
 
@@ -44,8 +45,9 @@ pub(super) struct Scope<'a> {
 type Evaluation<'a> = Pin<Box<dyn Future<Output = Result<Truth>> + 'a>>;
 
 impl Part {
-    /// Evaluates `set` in one block for the rows of `wanted`, or for all live rows if that is `None`. The result has no
-    /// rows outside `wanted`. If `unknown` is false, rows with an unknown result may be left out.
+    /// Evaluates the predicate `set` for the `wanted` rows of one block, or for all its live rows if `wanted` is `None`.
+    /// The result has no rows outside `wanted`. If `unknown` is false, rows for which the predicate is unknown (NULL) may
+    /// be left out.
     pub(super) fn evaluate_set<'a>(
         &'a self,
         cx: &'a Context,

@@ -23,11 +23,10 @@ use crate::pace::{BLOCK_OPERATION, INDEX_STEP};
 use crate::row_set::{RowSet, RowSetBuilder};
 use crate::rows::{Mark, Rows};
 
-/// Prepares an index-only read, and returns one [`Part`] for each shard. Returns `None` unless the query's index has all
+/// Prepares an index-only scan, and returns one [`Part`] for each shard. Returns `None` unless the query's index has all
 /// columns that the query reads.
 ///
-/// The parts evaluate only the index predicate. The query's other predicates are row-wise expressions, which the caller
-/// must test.
+/// The returned parts evaluate only the index predicate. The caller must test the query's other predicates row by row.
 pub(super) fn parts_of(query: &SetQuery, shards: &[Rc<dyn Rows>]) -> Result<Option<Vec<Part>>> {
     let Some(at) = query.sole_lookup() else {
         return Ok(None);
@@ -83,7 +82,8 @@ enum Phase {
 }
 
 impl<'a> Reader<'a> {
-    /// Creates an index-only reader. `parts` must not be empty, and `inputs` must be distinct whole columns.
+    /// Creates the reader for an index-only scan. `parts` must not be empty. `inputs` must be whole columns rather than
+    /// document fields, and must have no duplicates.
     pub(super) fn new(
         cx: &'a Context,
         parts: &'a [Part],

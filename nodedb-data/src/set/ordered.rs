@@ -26,7 +26,7 @@ pub(super) enum OrderSource<'q> {
     Index {
         index: IndexId,
         columns: usize,
-        /// The predicate on this index that every matching row of the query satisfies, if there is one.
+        /// A predicate on this index that all of the query's result rows satisfy, if the query has one.
         within: Option<&'q IndexOp>,
     },
 }
@@ -68,14 +68,14 @@ pub(super) async fn send(
     Ok(Some(found))
 }
 
-/// Finishes a sort and returns all items in order. It first charges the work units for sorting the items that are still
-/// unsorted.
+/// Finishes a sort and returns all items in order. The cost of the remaining sorting work is charged first.
 pub(super) async fn finish<T: Ord>(cx: &Context, sorter: Sorter<T>) -> Result<Sorted<T>> {
     cx.spend(sorter.finish_units()).await?;
     Ok(sorter.finish())
 }
 
-/// Collects rows with their sort keys, and keeps the first rows in sort order, up to the limit.
+/// Collects rows with their sort keys for a top-k sort. If the query has a limit, it keeps only that many of the first rows
+/// in sort order.
 pub(super) struct Gather<'a> {
     cx: &'a Context,
     by: OrderSource<'a>,
@@ -108,8 +108,8 @@ impl<'a> Gather<'a> {
         }
     }
 
-    /// Whether an ordered index scan that has reached the key `order` can still find a row that makes the limit. `order`
-    /// has all columns of the index, even if the rows are sorted by only the first ones.
+    /// Whether an ordered index scan should continue at the index key `order`, because it may still find rows for the top-k
+    /// result. `order` includes all columns of the index, even if the query sorts by only the leading ones.
     pub(super) fn wants_from(&self, order: &[u8]) -> bool {
         let order = turn(order.into(), self.direction);
         self.sorter.wants(|worst| {

@@ -69,8 +69,8 @@ fn name_and_type(collection: &Collection, column: &OutputColumn) -> Result<(Stri
 }
 
 impl Batcher {
-    /// Creates a builder of output batches with these columns. `source` returns the expression of the query's predicate at
-    /// a given position, or `None` if that predicate is not a row-wise expression.
+    /// Creates a builder for output batches with these columns. The callback `source` takes the position of one of the
+    /// query's predicates and returns its expression. It returns `None` if that predicate is not evaluated row by row.
     pub(super) fn new(
         collection: &Collection,
         columns: &[OutputColumn],
@@ -127,8 +127,10 @@ impl Batcher {
         row.has_out_of_line(shown.chain(tested))
     }
 
-    /// Appends a row of `shard` to the batch. `truth` returns the row's truth value for the index predicate at a given
-    /// position. The caller must then call [`Batcher::evaluate_full`], or [`Batcher::finish_large`] for a large row.
+    /// Appends a row of `shard` to the output batch. The callback `truth` takes the position of an index predicate and
+    /// returns whether the row satisfies it.
+    ///
+    /// Afterwards the caller must call [`Batcher::evaluate_full`], or [`Batcher::finish_large`] if the row is large.
     pub(super) fn push(
         &mut self,
         shard: ShardId,
@@ -161,7 +163,8 @@ impl Batcher {
         Ok(())
     }
 
-    /// Evaluates each output expression whose buffer of pending input rows is full.
+    /// Evaluates the output expressions that have collected a full batch of input rows. The other expressions keep
+    /// collecting rows.
     pub(super) async fn evaluate_full(&mut self, cx: &Context) -> Result<()> {
         for deferred in &mut self.deferred {
             if Expression::is_full(&deferred.rows) {

@@ -42,7 +42,8 @@ pub(super) struct Part {
     pub(super) hints: Hints,
     /// Whether a scan reused the row set that an earlier query computed.
     pub(super) is_set_reused: Cell<bool>,
-    /// Whether the complete row set must be built, because it is reported or shared with other queries.
+    /// Whether the query must compute the complete set of matching rows, because the set is reported or is shared with
+    /// other queries.
     pub(super) needs_whole_set: bool,
 }
 
@@ -65,7 +66,7 @@ pub(super) enum Form {
     Expression(Expression),
 }
 
-/// A row-wise predicate over some columns.
+/// A predicate that is evaluated row by row on some columns, without an index.
 #[derive(Clone)]
 pub(super) struct Expression {
     expression: Arc<dyn BatchExpression>,
@@ -202,7 +203,8 @@ impl Part {
         Ok(part)
     }
 
-    /// The approximate cost of preparing the sources, in work units. It is high if they look up many values.
+    /// The approximate cost of preparing the query's predicates, in work units. It is high if the predicates look up many
+    /// values.
     pub(super) fn setup_units(&self) -> u32 {
         let setup = self.leaves.iter().map(|leaf| leaf.estimate(0).setup);
         setup.sum::<u64>().min(u64::from(UNITS_PER_TURN)) as u32
@@ -259,7 +261,7 @@ impl Part {
         })
     }
 
-    /// A guess at how many rows satisfy an expression.
+    /// Estimates how many rows satisfy the predicate `set`.
     pub(super) fn likely_rows(&self, set: &SetExpr) -> u64 {
         let all = self.rows.rows_alive();
         let of = |term: &SetExpr| self.likely_rows(term);
@@ -329,7 +331,8 @@ impl Part {
         .await
     }
 
-    /// Evaluates a source for the given rows of a block, one by one, on their visible versions.
+    /// Evaluates the predicate `leaf` for the given rows of a block, one by one. It uses the version of each row that the
+    /// snapshot sees.
     pub(super) async fn row_wise(
         &self,
         cx: &Context,
@@ -403,7 +406,7 @@ impl Part {
         Ok(())
     }
 
-    /// Adds this shard's statistics for each source to `to`, for `EXPLAIN ANALYZE`.
+    /// Adds this shard's statistics for each of the query's predicates to `to`, for `EXPLAIN ANALYZE`.
     pub(super) fn report(&self, to: &mut [SourceReport]) {
         for (leaf, report) in self.leaves.iter().zip(to) {
             let (rows, blocks) = leaf.tally.get();
@@ -414,8 +417,8 @@ impl Part {
         }
     }
 
-    /// Records in `to` the order in which the query's predicates are evaluated, as a step number for each. Predicates that
-    /// are tested while rows are read come last.
+    /// Numbers the query's predicates in the order of their evaluation, and writes these step numbers to `to`. Predicates
+    /// that are tested while rows are read come last.
     pub(super) fn report_steps(&self, to: &mut [SourceReport]) {
         let (mut order, mut left) = (Vec::new(), vec![&self.set]);
         while let Some(set) = left.pop() {
@@ -448,8 +451,9 @@ fn is_deeper(set: &SetExpr, levels: usize) -> bool {
     }
 }
 
-/// Looks up an index on a shard. Plans use only public indexes, which every shard has. If the index was dropped since
-/// planning, it fails with a serialization failure, and the control plane plans again.
+/// Looks up an index on a shard. If the index was dropped after planning, the lookup fails with a serialization failure,
+/// and the control plane plans again. Otherwise it succeeds, because plans use only public (fully built) indexes, which
+/// every shard has.
 pub(super) fn index_of(rows: &dyn Rows, index: nodedb_types::IndexId) -> Result<SharedIndex> {
     let found = rows.index(index);
     found.ok_or_else(|| {
@@ -477,7 +481,7 @@ impl Leaf {
         }
     }
 
-    /// Estimates the source's result size and cost. `all` is the number of live rows.
+    /// Estimates how many rows match this predicate, and the cost of evaluating it. `all` is the number of live rows.
     pub(super) fn estimate(&self, all: u64) -> Estimate {
         match &self.form {
             Form::Index { method, source } => method.borrow().estimate(&source.borrow()),
@@ -505,7 +509,7 @@ impl Leaf {
         self.add_to_tally(truth.yes.len(), 1);
     }
 
-    /// Adds the CPU time since `from_ns` to this source's statistics. `from_ns` is an earlier result of
+    /// Adds the CPU time since `from_ns` to this predicate's statistics. `from_ns` is an earlier result of
     /// [`Context::metered_ns`].
     pub(super) fn add_time(&self, cx: &Context, from_ns: Option<u64>) {
         if let Some(from_ns) = from_ns {
@@ -514,8 +518,8 @@ impl Leaf {
         }
     }
 
-    /// Counts the rows that match this predicate but are not in `wanted`. `EXPLAIN ANALYZE` subtracts them from the rows
-    /// that the predicate kept.
+    /// Updates this predicate's statistics with the number of rows that match it but are not in `wanted`. `EXPLAIN ANALYZE`
+    /// subtracts that number from the predicate's count of kept rows.
     pub(super) fn count_unwanted(&self, truth: &Truth, wanted: &BlockSet) {
         let mut outside = truth.yes.clone();
         outside.subtract(wanted);

@@ -33,10 +33,11 @@ struct Totals {
     from_index: u64,
 }
 
-/// Runs a set query over this core's shards of a table. Returns a report if the query's `explain` is set. The caller must
-/// first wait for the commits that the statement must see, and must send the last frame afterwards.
+/// Runs a set query over this core's shards of a table. Returns the scan's statistics if the query's `explain` is set. A
+/// count with a limit stops counting at the limit.
 ///
-/// A count with a limit stops counting at the limit.
+/// Before the call, the caller must wait for the commits that the statement must see. After the call, it must send the last
+/// frame of the reply.
 ///
 /// Fails with 57014 if the query is cancelled, with 53200 if the statement's memory is used up, with 72000 if its snapshot
 /// is too old, or with the error of an expression.
@@ -395,8 +396,8 @@ fn describe(source: &Source, part: Option<&Part>, collection: Option<&Collection
     }
 }
 
-/// Whether any row that changed since the snapshot of `before` matches the query, either at that snapshot or at the
-/// snapshot of `after`.
+/// Whether the query's result may differ between the snapshots of `before` and `after`. It is true if a row has changed
+/// since the earlier snapshot and matches the query at either snapshot.
 pub async fn has_changed(
     query: &SetQuery,
     shards: Vec<Rc<dyn Rows>>,

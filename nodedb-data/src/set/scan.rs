@@ -55,7 +55,7 @@ impl ScanChunk {
 }
 
 impl<'a> Scan<'a> {
-    /// Starts a scan of a part. `limited` says that the caller may stop before the end.
+    /// Starts a scan for the query's matching rows on one shard. `limited` is true if the caller may stop before the end.
     pub(super) fn new(part: &'a Part, cx: &'a Context, limited: bool) -> Scan<'a> {
         let small = limited && part.is_row_wise(&part.set);
         let stored = part.stored_set(cx);
@@ -72,8 +72,8 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Starts a scan that evaluates `set` instead of the query's whole predicate, for rows that have not changed since the
-    /// snapshot. It may therefore return too many rows, and the caller must test the rest of the predicate.
+    /// Starts a scan that tests only `set`, a part of the query's predicate, on rows that have not changed since the
+    /// snapshot. The scan may therefore return too many rows, and the caller must test the rest of the predicate.
     pub(super) fn of_set(part: &'a Part, cx: &'a Context, set: &'a SetExpr) -> Scan<'a> {
         Scan {
             part,
@@ -181,8 +181,8 @@ impl<'a> Scan<'a> {
 }
 
 impl Part {
-    /// Returns the rows of `changed` whose visible version satisfies the whole predicate. `changed` has rows of one block
-    /// that changed since the snapshot (the set U).
+    /// Returns the rows of `changed` that satisfy the query's whole predicate in the version that the snapshot sees. The
+    /// rows of `changed` belong to one block and have changed since the snapshot (the set U).
     pub(super) async fn visible(
         &self,
         cx: &Context,

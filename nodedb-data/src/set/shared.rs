@@ -24,8 +24,8 @@ impl Part {
         (stored.snapshot == cx.snapshot()).then_some(&stored.rows)
     }
 
-    /// Caches the complete row set for later queries of the statement. If there is no memory for it, they evaluate it
-    /// again.
+    /// Caches this shard's complete set of matching rows for later queries of the same statement. If there is not enough
+    /// memory, nothing is cached, and those queries compute the set again.
     pub(super) fn store_set(&self, cx: &Context, rows: RowSet) {
         let mut memory = Charge::new(cx.statement().account.clone());
         if let Some(shared) = &self.hints.shared

@@ -12,7 +12,7 @@ const RUN: usize = 4096;
 /// Units of sorting a run.
 const RUN_UNITS: u32 = 3_000;
 
-/// Takes items in any order and gives them back ascending.
+/// An incremental sorter. It accepts items in any order and returns them in ascending order.
 pub(super) struct Sorter<T> {
     keep: SortBuffer<T>,
 }
@@ -56,7 +56,7 @@ impl<T: Ord> Sorter<T> {
         }
     }
 
-    /// Adds an item. Returns the cost in work units, and the item that fell out of the limit, if any.
+    /// Adds an item. Returns the cost in work units, and the item that was dropped to stay within the limit, if any.
     pub(super) fn push(&mut self, item: T) -> (u32, Option<T>) {
         match &mut self.keep {
             SortBuffer::Best { limit, heap } => {
@@ -90,7 +90,7 @@ impl<T: Ord> Sorter<T> {
         (items * RUN_UNITS as usize / RUN) as u32
     }
 
-    /// The items, smallest first.
+    /// Ends the input and returns the items in ascending order.
     pub(super) fn finish(self) -> Sorted<T> {
         let runs = match self.keep {
             SortBuffer::Best { heap, .. } => vec![heap.into_sorted_vec()],
@@ -113,7 +113,7 @@ impl<T: Ord> Sorter<T> {
     }
 }
 
-/// A merge of sorted runs.
+/// The output of a [`Sorter`]. It yields the items in ascending order by merging sorted runs.
 pub(super) struct Sorted<T> {
     heads: BinaryHeap<Reverse<(T, usize)>>,
     runs: Vec<std::vec::IntoIter<T>>,

@@ -19,7 +19,8 @@ use crate::row_set::RowSet;
 use crate::rows::{Rows, Version};
 use crate::store::buffer_pool::PendingRead;
 
-/// Returns the text statistics of this core's shards for a BM25 ranking, as the statement sees the rows.
+/// Computes the text statistics that a BM25 ranking needs, over this core's shards. It counts the rows that are visible to
+/// the statement.
 pub async fn statistics(
     index: IndexId,
     rank: &IndexRank,

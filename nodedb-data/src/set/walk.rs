@@ -31,8 +31,8 @@ const STRETCH_MAX: usize = 1024;
 const GIVE_UP_MIN: u64 = 256;
 const GIVE_UP_PART: u64 = 4;
 
-/// Finds the first `limit` rows of all parts by scanning an index in order. Returns `None` if sorting the matching rows is
-/// the better plan.
+/// Finds the query's first `limit` rows across all shards by scanning an index in order. Returns `None` if it is better to
+/// find the matching rows first and then sort them.
 pub(super) async fn best<'a>(
     cx: &'a Context,
     parts: &[Part],

@@ -23,7 +23,7 @@ use crate::store::buffer_pool::PageMiss;
 use crate::store::history::{Entry, Tombstone};
 use crate::store::row_log::{Location, Version};
 
-/// The metadata that all row effects of one commit share: the timestamp, the actor and the schema version.
+/// The metadata that all row changes of one commit share: the timestamp, the actor and the schema version.
 #[derive(Clone, Copy, Debug)]
 pub struct Commit {
     pub commit_ts: CommitTs,
@@ -76,7 +76,8 @@ impl RowChange<'_> {
 }
 
 impl Table {
-    /// Applies one row effect atomically, and returns the cost in work units. After a page miss nothing has been applied.
+    /// Applies one committed row change (an insert, update or delete) atomically, and returns the cost in work units. If it
+    /// returns a page miss, nothing has been applied.
     pub fn try_apply(&self, effect: &RowEffect, commit: Commit) -> Result<Result<u32>, PageMiss> {
         let _whole = Critical;
         let stamped = match self.stamped(effect, commit.commit_ts) {
@@ -173,8 +174,9 @@ impl Table {
         Ok(())
     }
 
-    /// Checks that a row effect read from the WAL is consistent with the current rows, and fails with XX001 if not.
-    /// [`Table::try_apply`] has only assertions for this, because a running server checks its effects beforehand.
+    /// Checks that a row change replayed from the WAL is consistent with the table's current rows, and fails with XX001 if
+    /// it is not. [`Table::try_apply`] only asserts this, because a running server validates its changes before it applies
+    /// them.
     pub async fn check_replayed(&self, effect: &RowEffect) -> Result<()> {
         let known = self.paged(|t| t.surrogate_of(&effect.key)).await?;
         let right = match effect.op {
@@ -306,8 +308,9 @@ impl Table {
         }
     }
 
-    /// Releases up to `max` row versions that no snapshot at or above `oldest` can see. If `forced` is given, history up to
-    /// that timestamp is released even if it is in use, and its readers then fail with 72000.
+    /// Releases up to `max` old row versions that no snapshot at or above `oldest` can see. If `forced` is given, versions
+    /// up to that timestamp are released even if snapshots still need them. Readers of those snapshots then fail
+    /// with 72000.
     pub fn trim(&self, oldest: CommitTs, forced: Option<CommitTs>, max: usize) -> Released {
         let bound = forced.map_or(oldest, |f| f.max(oldest));
         let mut changes = self.changes.borrow_mut();
@@ -368,13 +371,14 @@ impl Table {
         self.history.borrow().memory() + self.changes.borrow().heap_bytes()
     }
 
-    /// Returns the oldest snapshot that would still be readable after releasing the `count` oldest row versions.
+    /// Returns the oldest snapshot that would stay readable if the `count` oldest superseded row versions were released.
     pub fn history_end_of(&self, count: usize) -> Option<CommitTs> {
         self.history.borrow().end_of(count)
     }
 
-    /// Frees a dropped table that has no readers left: first its rows, then the pages of its key index. One call costs
-    /// about as much as `max` rows. The root of the key index stays, because a checkpoint may still refer to it.
+    /// Does one step of freeing a dropped table that has no readers left. Each step costs about as much as freeing `max`
+    /// rows. The rows are freed first, and then the pages of the key index. The root page of the key index is kept, because
+    /// a checkpoint may still refer to it.
     pub fn free(&self, max: usize) -> Released {
         assert!(self.is_dropped(), "only a dropped table is freed");
         let trimmed = self.trim(CommitTs(u64::MAX), None, max);

@@ -86,7 +86,7 @@ pub struct CheckpointInfo {
     pub database: u64,
     pub clock: CommitTs,
     pub chain: ChainId,
-    /// The position in the WAL chain at which recovery must start to read.
+    /// The WAL position at which recovery from this checkpoint must start to read.
     pub from: Position,
 }
 
@@ -238,10 +238,10 @@ impl Shard {
     }
 
     /// Writes a snapshot of the shard as its new checkpoint, and returns the number of bytes written. Fails with 53100 if
-    /// the disk is full, and with 58030 on an I/O error. The last checkpoint then stays valid.
+    /// the disk is full, and with 58030 on an I/O error. After a failure the previous checkpoint stays valid.
     ///
-    /// `held` returns true while a backup reads the extents of earlier checkpoints, so that they are not freed yet.
-    /// `is_at_rest` returns true if nothing has been logged for a while.
+    /// The callback `held` returns true while a backup is reading earlier checkpoints. Their extents are not freed during
+    /// that time. The callback `is_at_rest` returns true if nothing has been logged for a while.
     pub async fn write_checkpoint(
         &self,
         snapshot: ShardSnapshot,
@@ -487,8 +487,8 @@ async fn write_part(
     }
 }
 
-/// Reads the newest valid root of a shard's file. Returns `None` if no checkpoint was ever completed. Fails with 55N01 if
-/// an incompatible release wrote the file.
+/// Reads the newest valid root block of a shard's file, which describes the last checkpoint. Returns `None` if no
+/// checkpoint was ever completed. Fails with 55N01 if an incompatible release wrote the file.
 pub async fn read_root(file: &StoreFile, database: u64) -> Result<Option<Root>> {
     let roots = file.read_roots().await?;
     let newest = Root::newest(&roots, database, file.shard);
@@ -506,23 +506,24 @@ pub async fn read_root(file: &StoreFile, database: u64) -> Result<Option<Root>> 
     Ok(newest)
 }
 
-/// Reads and decodes the manifest that a root refers to.
+/// Reads and decodes the manifest of the checkpoint that `root` describes.
 pub async fn read_manifest(reader: &mut ExtentReader<'_>, root: &Root) -> Result<Manifest> {
     let bytes = reader.get_all(&root.manifest).await?;
     let manifest = Manifest::decode(&bytes);
     manifest.map_err(|failure| damaged(root.shard, failure.message()))
 }
 
-/// The results of loading a shard's checkpoint, other than the live tables.
+/// The result of loading a shard's checkpoint. The live tables are not part of it, because they are loaded directly into
+/// the shard.
 pub struct LoadedShard {
     pub manifest: Manifest,
     /// The number of indexes that were loaded from their snapshots.
     pub index_snapshots: u64,
-    /// Tables whose rows are still to be freed.
+    /// The dropped tables whose rows still have to be freed.
     pub dropped: Vec<Rc<Table>>,
 }
 
-/// Brings an empty shard to the state of its checkpoint.
+/// Loads a checkpoint from the shard's file into an empty shard.
 pub async fn load(
     shard: &Shard,
     file: StoreFile,

@@ -37,7 +37,7 @@ const COPIED_CELLS_MAX: usize = 1024;
 const ADMITTED_MAX: usize = 1024;
 const SEARCHES_MAX: usize = 32;
 
-/// The columnar conversion that is due for an id range.
+/// The conversion between row storage and columnar storage that a range of row ids needs next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RangeAction {
     Nothing,
@@ -45,11 +45,11 @@ pub enum RangeAction {
     Tail,
     /// Rewrite all rows of the range into new row groups.
     All,
-    /// Move the range's remaining columnar rows back to the row log.
+    /// Move the id range's remaining columnar rows back to the row log (the row store).
     ToRowLog,
 }
 
-/// A row that a conversion has copied into a new row group, with the location that it was copied from.
+/// A row that has been copied into a new columnar row group, together with the location that it was copied from.
 #[derive(Clone, Copy, Debug)]
 pub struct CopiedRow {
     surrogate: Surrogate,
@@ -70,7 +70,8 @@ pub struct Conversion {
     collection: Arc<Collection>,
     builder: RowGroupBuilder,
     rows: Vec<CopiedRow>,
-    /// Some rows must be converted later, because a snapshot still reads an older version of them.
+    /// Whether some rows were skipped and must be converted to columnar form later, because a snapshot still reads an older
+    /// version of them.
     pub is_held_back: bool,
 }
 
@@ -118,7 +119,8 @@ impl Table {
         self.columns.as_ref().map_or(0, |c| c.borrow().newest())
     }
 
-    /// Returns the id ranges for which a columnar conversion may be due, and the number of row changes so far.
+    /// Returns the ranges of row ids that may need a conversion to or from columnar storage. Also returns the number of row
+    /// changes so far.
     pub fn touched_id_ranges(&self) -> (Vec<u32>, u64) {
         let columns = self.columns.as_ref().map(|columns| columns.borrow());
         columns.map_or_else(Default::default, |c| (c.touched(), c.changes()))
@@ -129,7 +131,8 @@ impl Table {
         self.changes.borrow().next_block(snapshot, 0).is_some()
     }
 
-    /// Returns the first ordinal of an id range. Ordinals number the shard's own row ids from 0.
+    /// Returns the ordinal of the first row id in an id range. A shard numbers the row ids that it owns from 0, and these
+    /// numbers are called ordinals.
     pub fn first_ordinal(&self, id_range: u32) -> u64 {
         u64::from(id_range) * self.ids.borrow().share.ids_per_range()
     }
@@ -142,8 +145,8 @@ impl Table {
         }
     }
 
-    /// Decides which columnar conversion is due for an id range. `is_quiet` says that no row of the table has changed for a
-    /// while.
+    /// Decides which conversion to or from columnar storage an id range needs now. `is_quiet` is true if no row of the
+    /// table has changed for a while.
     pub fn due(&self, id_range: u32, is_quiet: bool) -> RangeAction {
         let Some(columns) = &self.columns else {
             return RangeAction::Nothing;
@@ -190,8 +193,8 @@ impl Table {
         named.is_some_and(|id| id <= last.get())
     }
 
-    /// Starts to convert rows of an id range into a columnar row group. The conversion begins at the ordinal (the shard's
-    /// own row number) `from`. If `from` is `None`, it begins after the existing row groups.
+    /// Starts to convert rows of an id range into a columnar row group. `from` is the first row to convert, given as an
+    /// ordinal (the shard's own row number). If it is `None`, the conversion begins after the existing row groups.
     pub fn begin_conversion(
         &self,
         id_range: u32,
@@ -223,9 +226,11 @@ impl Table {
         }
     }
 
-    /// Copies the next few rows into the conversion's row group. A row is copied only if every snapshot from `oldest` on
-    /// sees its newest version. Fails if a row cannot be converted or the table's definition has changed. The conversion
-    /// must then be discarded.
+    /// Copies the next few rows into the columnar row group that `conversion` is building. A row is copied only if all
+    /// snapshots at or above `oldest` see its newest version.
+    ///
+    /// Fails if a row cannot be converted or the table's definition has changed. The caller must then discard the
+    /// conversion.
     pub fn copy_some(
         &self,
         conversion: &mut Conversion,
@@ -336,8 +341,8 @@ impl Table {
         !self.is_dropped() && Arc::ptr_eq(&conversion.collection, &self.collection.borrow())
     }
 
-    /// Adds an encoded row group to the table and returns its number. Its rows are not read from it until
-    /// [`Table::admit_some`] switches them over.
+    /// Adds an encoded row group to the table and returns its number. Readers keep using the old copies of the rows until
+    /// [`Table::admit_some`] switches them over to the row group.
     pub fn put_row_group(&self, conversion: &Conversion, encoded: Encoder) -> u32 {
         assert!(
             self.is_convertible(conversion),
@@ -347,9 +352,9 @@ impl Table {
         columns.borrow_mut().put(conversion.id_range, encoded)
     }
 
-    /// Switches the first few of `rows` over to the new row group, so that they are read from there. Rows that changed
-    /// since they were copied stay where they are. Returns how many rows were handled, or `None` if the row group has been
-    /// dropped because it had no rows left.
+    /// Switches the first few of `rows` over to their copies in the new columnar row group. A row that has changed since it
+    /// was copied is not switched. Returns how many rows were handled. Returns `None` if the row group became empty and has
+    /// been dropped.
     pub fn admit_some(
         &self,
         conversion: &Conversion,
@@ -425,7 +430,7 @@ impl Table {
         }
     }
 
-    /// Rows of an id range that are in row groups.
+    /// Returns the rows of an id range that are stored in columnar row groups.
     pub fn columnar_rows(&self, id_range: u32) -> Vec<Surrogate> {
         let mut rows = Vec::new();
         if let Some(columns) = &self.columns {
@@ -436,8 +441,8 @@ impl Table {
         rows
     }
 
-    /// Moves a columnar row back to the row log. Does nothing if the row is already there or does not fit. It may not fit
-    /// because columns that were added later have made it larger.
+    /// Moves a row from columnar storage back to the row log. Does nothing if the row is already there, or if columns that
+    /// were added later have made it too large for the row log.
     pub fn move_to_row_log(&self, surrogate: Surrogate) -> Result<(), PageMiss> {
         if self.newest_location(surrogate) != Location::COLUMNS {
             return Ok(());

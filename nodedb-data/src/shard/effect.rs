@@ -41,10 +41,10 @@ use crate::fields::{Fields, malformed};
 use crate::store::row_log::pieces::PIECE_BYTES;
 
 const HAS_BEFORE: u8 = 0x10;
-/// The maximum encoded size of a row effect in bytes, without its key and row images.
+/// The maximum size in bytes of an encoded [`RowEffect`], not counting its key and its before and after images.
 pub const EFFECT_OVERHEAD: usize = 23;
 
-/// One row's change.
+/// The insert, update or delete of one row by a commit, as the WAL records it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowEffect {
     pub op: EventOp,
@@ -75,7 +75,7 @@ impl RowEffect {
         }
     }
 
-    /// Bytes of the effect in a record.
+    /// The size in bytes of this row change in a WAL record.
     pub fn encoded_bytes(&self) -> usize {
         EFFECT_OVERHEAD
             + self.key.len()
@@ -84,7 +84,8 @@ impl RowEffect {
     }
 }
 
-/// One piece of the out-of-line values of a before or after image, as the WAL stores it.
+/// One piece of a large row's out-of-line values, as the WAL stores it. The piece belongs to the row's before image or
+/// after image.
 pub struct Piece<'a> {
     pub is_before: bool,
     /// The total size in bytes of all out-of-line pieces of the row image.
@@ -106,7 +107,8 @@ impl<'a> Piece<'a> {
         out.extend_from_slice(self.bytes);
     }
 
-    /// Reads a piece from the rest of a Prepare record. Returns `None` if the record holds row effects instead.
+    /// Decodes a piece of a large row's out-of-line values from the remaining fields of a Prepare record. Returns `None` if
+    /// the record holds row changes instead.
     pub fn read(mut fields: Fields<'a>) -> Result<Option<Piece<'a>>> {
         if fields.u32()? != 0 || fields.end().is_ok() {
             return Ok(None);
@@ -131,12 +133,12 @@ impl<'a> Piece<'a> {
     }
 }
 
-/// Appends the number of effects, which is the first field of a payload.
+/// Appends the number of row changes to `out`. It is the first field of a WAL payload.
 pub fn encode_count(effects: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&(effects as u32).to_le_bytes());
 }
 
-/// A row effect that borrows its key and row images.
+/// A row change like [`RowEffect`], but with a borrowed key and borrowed row images.
 #[derive(Clone, Copy)]
 pub struct EffectRef<'a> {
     pub op: EventOp,
@@ -189,7 +191,7 @@ impl EffectRef<'_> {
     }
 }
 
-/// Appends an effect to a payload.
+/// Encodes a row change and appends it to a WAL payload.
 pub fn encode(effect: &RowEffect, out: &mut Vec<u8>) {
     effect.borrowed().encode(out);
 }

@@ -105,7 +105,7 @@ impl Table {
             .is_ok_and(|held| held.version().key == key)
     }
 
-    /// Prefetches the memory that applying these effects will read into the CPU cache.
+    /// Prefetches memory into the CPU cache, so that applying these row changes is faster.
     pub fn prefetch_effects(&self, effects: &[RowEffect]) {
         if effects.len() < 2 {
             return;

@@ -17,8 +17,8 @@ use crate::store::buffer_pool::PageMiss;
 use crate::store::ids::IdRun;
 use crate::store::row_log::{Location, Version};
 
-/// The maximum number of rows that a bulk load applies together as one run (P2). A run also ends once it has `RUN_BYTES`
-/// bytes.
+/// The maximum number of rows with consecutive ids that a bulk load applies in one step (P2). A step also ends once its
+/// rows reach `RUN_BYTES` bytes.
 pub const RUN_ROWS_MAX: u32 = 128;
 const RUN_BYTES: usize = 32 << 10;
 /// The maximum number of key index searches for one run of bulk inserts (P2). Keys that do not ascend need one search each.
@@ -28,7 +28,7 @@ const RUN_UNITS: u32 = 10;
 const SEARCH_UNITS: u32 = 5;
 const BYTES_PER_UNIT: usize = 256;
 
-/// New rows with their ids.
+/// The new rows of a bulk load, together with their row ids.
 pub struct Inserts {
     rows: RowList,
     /// In the order of the rows.
@@ -45,7 +45,8 @@ pub struct Run<'a> {
 }
 
 impl Inserts {
-    /// Pairs new rows with their ids. `ids` has one id for each row, in runs of at most [`RUN_ROWS_MAX`].
+    /// Pairs new rows with their row ids. `ids` lists one id for each row, as ranges of at most [`RUN_ROWS_MAX`]
+    /// consecutive ids.
     pub fn new(rows: RowList, ids: Vec<IdRun>) -> Inserts {
         let count: usize = ids.iter().map(|ids| ids.len()).sum();
         assert_eq!(count, rows.len(), "each row has an id");
@@ -98,7 +99,7 @@ impl<'a> Run<'a> {
         effect::insert(self.ids.first(), row.key, row.row).copied()
     }
 
-    /// The rows at these positions of the run; `None` when there are none.
+    /// Returns the part of this run of rows at the positions `rows`, or `None` if that part is empty.
     pub fn part(self, rows: Range<usize>) -> Option<Run<'a>> {
         Some(Run {
             rows: self.rows,
@@ -108,7 +109,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// The result of applying the first rows of a run: their number, their size and the cost.
+/// The result of one insert step of a bulk load: the number of rows inserted, their size and the cost.
 pub struct Inserted {
     pub rows: usize,
     /// The total size of the inserted rows' contents, in bytes.

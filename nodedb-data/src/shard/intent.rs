@@ -40,9 +40,10 @@ use crate::row_set::RowSet;
 /// The phase of a statement or transaction that holds write intents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
-    /// The owner is still running its checks. Nothing is logged yet.
+    /// The statement or transaction is still running its checks. Nothing has been written to the WAL yet.
     Planning,
-    /// The change is in the WAL's open commit group with this commit timestamp, and will be applied.
+    /// The change has been appended to the WAL with this commit timestamp. It is waiting for the group commit, and will
+    /// then be applied.
     Logged(CommitTs),
     /// The transaction is in phase one of two-phase commit, and its rows are logged or about to be. The timestamp is `None`
     /// until the transaction has voted.
@@ -96,7 +97,8 @@ impl IntentOwner {
         }
     }
 
-    /// Returns the owner's commit timestamp while the owner is logged or decided. Returns `None` in all other phases.
+    /// Returns the commit timestamp of the statement or transaction, if it is in phase [`Phase::Logged`] or
+    /// [`Phase::Decided`]. Returns `None` in all other phases.
     pub fn commit_ts(&self) -> Option<CommitTs> {
         match self.phase() {
             Phase::Logged(ts) | Phase::Decided(ts) => Some(ts),
@@ -104,8 +106,8 @@ impl IntentOwner {
         }
     }
 
-    /// A lower bound of the owner's commit timestamp. Returns `None` if the owner has finished, or if it has neither taken
-    /// a timestamp nor voted yet.
+    /// Returns a lower bound of the commit timestamp of this statement or transaction. Returns `None` if it has already
+    /// finished. Also returns `None` if it has no timestamp yet and has not voted in two-phase commit.
     pub fn lower_bound(&self) -> Option<CommitTs> {
         match self.phase() {
             Phase::Logged(ts) | Phase::Decided(ts) | Phase::Prepared(Some(ts)) => Some(ts),
@@ -122,20 +124,20 @@ impl IntentOwner {
     }
 }
 
-/// The statements and transactions that a writer depends on, because it has built on their writes before these were
-/// applied.
+/// The statements and transactions whose pending writes a writer has built on before those writes were applied. The writer
+/// depends on their outcome.
 #[derive(Default, Debug)]
 pub struct Dependencies(Vec<Rc<IntentOwner>>);
 
-/// The combined state of the owners in a writer's [`Dependencies`].
+/// The combined state of the pending writes that a writer depends on. See [`Dependencies`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DependencyState {
     /// All writes that the writer depends on are applied.
     Applied,
-    /// All writes that the writer depends on are logged, so records appended now follow them in the WAL.
+    /// All writes that the writer depends on are in the WAL. So any record that the writer appends now comes after them.
     Logged,
-    /// A write that the writer depends on was aborted, or its outcome must be logged again. What the writer computed from
-    /// that write is no longer valid.
+    /// A write that the writer depends on was aborted, or its commit must be logged again. The writer's results that are
+    /// based on that write are no longer valid.
     Lost,
 }
 
@@ -183,8 +185,8 @@ pub struct IntentRow {
     pub birth: Option<CommitTs>,
     /// The new content of the row. `None` if the row is deleted, or ends up not being inserted.
     pub row: Option<Arc<[u8]>>,
-    /// Whether the row is locked exclusively, even if it is not written. No other transaction may then take any lock on the
-    /// row.
+    /// Whether the write intent is an exclusive lock, even if it does not change the row. No other transaction may then
+    /// take any lock on the row.
     pub is_whole: bool,
 }
 
@@ -221,32 +223,34 @@ struct WriteIntent {
 
 /// The state of a key as a writer finds it, taking write intents into account.
 pub enum KeyState {
-    /// The key has no write intent, so the applied state decides.
+    /// The key has no write intent, so the writer must use the row that is applied to the table.
     Applied,
-    /// Another owner has an open write intent on the key.
+    /// The key is locked by the write intent of another statement or transaction that has not committed yet.
     Locked,
-    /// The writer may proceed. This is the row as the last write intent leaves it.
+    /// The writer may proceed. The value is the row's state after the last write intent on the key.
     Row(WritableRow),
-    /// The writer's own intent.
+    /// The writer itself already has a write intent on the key. The value is its pending row version.
     Own(IntentRow),
 }
 
-/// What a reader at a snapshot finds in a key's write intents that are not applied yet: nothing, a logged row version, or a
-/// reason to wait.
+/// The result of checking a key for writes that a reader's snapshot includes but that are not applied yet. The reader finds
+/// no such write, finds a logged row version, or has to wait.
 pub enum PendingWrite {
     Nothing,
-    /// The row after the last commit that the snapshot sees. That commit may not be durable yet.
+    /// The snapshot includes a commit that is in the WAL but not applied yet, and this is the row after the last such
+    /// commit. The commit may not be durable yet.
     Logged(Option<NewestVersion>),
     /// The reader has to wait for the end of a transaction.
     Unknown,
 }
 
-/// A row that the next writer may change.
+/// The current state of a row that no write intent blocks, so that the next writer may change it.
 #[derive(Clone, Debug)]
 pub struct WritableRow {
     /// The newest version of the row, or `None` if no row has the key.
     pub newest: Option<NewestVersion>,
-    /// The intent owner that wrote this version, as long as the version is not applied.
+    /// The statement or transaction that wrote this row version. It is `None` if the version has already been applied to
+    /// the table.
     pub owner: Option<Rc<IntentOwner>>,
 }
 
@@ -263,7 +267,7 @@ pub struct WriteIntents {
     new_ids: RowSet,
     /// Rows that several transactions may hold.
     shared: SplitMap<Arc<[u8]>, Vec<Holder>>,
-    /// The compact write intents of the bulk loads into the table.
+    /// The write intents of the bulk loads into the table. They are stored in a compact form to save memory.
     pub loads: Loads,
 }
 
@@ -380,8 +384,8 @@ impl WriteIntents {
         self.shared.get(key).is_some()
     }
 
-    /// Takes a shared lock on the key. Returns false if the owner already had one, in which case it keeps the stronger of
-    /// the two.
+    /// Takes a shared lock on the key for `owner`. Returns false if `owner` already had a shared lock on it. In that case
+    /// `owner` keeps the stronger of the two lock modes.
     pub fn share(&mut self, key: &Arc<[u8]>, owner: &Rc<IntentOwner>, lock: Lock) -> bool {
         debug_assert!(lock <= Lock::Share, "exclusive locks are write intents");
         if self.shared.get(&**key).is_none() {
@@ -417,7 +421,8 @@ impl WriteIntents {
         self.unshare(key, owner);
     }
 
-    /// Places or replaces the writer's intent on the key. The writer must have checked the key's state in the same turn.
+    /// Places or replaces the writer's write intent on the key. The writer must have checked the key's state in the same
+    /// turn, without yielding in between.
     pub fn put(&mut self, key: &Arc<[u8]>, writer: &Rc<IntentOwner>, after: IntentRow) {
         if let Some(id) = after.new_id() {
             self.new_ids.insert(id.get());
@@ -462,30 +467,31 @@ impl WriteIntents {
         }
     }
 
-    /// Registers an owner whose rows in this table are logged or prepared, so that readers of the whole table can wait for
-    /// it.
+    /// Registers a statement or transaction whose changes to this table are logged or prepared. Readers of the whole table
+    /// can then wait for it.
     pub fn enter(&mut self, owner: &Rc<IntentOwner>) {
         if !self.owners.iter().any(|o| Rc::ptr_eq(o, owner)) {
             self.owners.push(owner.clone());
         }
     }
 
-    /// Unregisters an owner that has finished with this table, so that readers no longer check it.
+    /// Unregisters a statement or transaction that has finished with this table, so that readers no longer wait for it.
     pub fn leave(&mut self, owner: &Rc<IntentOwner>) {
         self.owners.retain(|o| !Rc::ptr_eq(o, owner));
     }
 
-    /// Whether a reader of the whole table at `snapshot` has to wait.
+    /// Whether a reader of the whole table has to wait for a pending write that its `snapshot` may include.
     pub fn delay_all(&self, snapshot: CommitTs) -> bool {
         self.owners.iter().any(|o| o.delays(snapshot))
     }
 
-    /// The intent owners that have logged or prepared rows in this table.
+    /// The statements and transactions whose changes to this table are logged or prepared.
     pub fn owners(&self) -> &[Rc<IntentOwner>] {
         &self.owners
     }
 
-    /// Returns the write to the key that a reader at `snapshot` must see but that is not applied yet.
+    /// Checks whether the key has a write that is not applied yet but that a reader at `snapshot` must see, and returns
+    /// that write.
     pub fn pending(&self, key: &[u8], snapshot: CommitTs) -> PendingWrite {
         if self.loads.delay_key(key, snapshot) {
             return PendingWrite::Unknown;
@@ -500,7 +506,7 @@ impl WriteIntents {
         }
     }
 
-    /// Whether a reader of the key at `snapshot` has to wait.
+    /// Whether a reader of the key has to wait for a pending write that its `snapshot` may include.
     pub fn delay_key(&self, key: &[u8], snapshot: CommitTs) -> bool {
         let intents = self.by_key.get(key);
         intents.is_some_and(|intents| intents.iter().any(|c| c.owner.delays(snapshot)))

@@ -114,14 +114,14 @@ impl Loads {
         self.0.is_empty()
     }
 
-    /// The owner whose running load has locked the key.
+    /// Returns the statement or transaction whose running bulk load has locked the key, if any.
     pub fn holder(&self, key: &[u8]) -> Option<&Rc<IntentOwner>> {
         let mut open = self.0.iter().filter(|load| !load.owner.is_over());
         open.find(|load| load.keys.contains(key))
             .map(|load| &load.owner)
     }
 
-    /// Whether the owner's own load has locked the key.
+    /// Whether a bulk load of `owner` has locked the key.
     pub fn is_of(&self, key: &[u8], owner: &Rc<IntentOwner>) -> bool {
         let holder = if self.0.is_empty() {
             None
@@ -170,7 +170,8 @@ impl Loads {
         self.0.iter().map(|load| load.ids.len()).sum()
     }
 
-    /// Removes the reservations of these ids, because their rows are applied or now have ordinary write intents.
+    /// Ends the bulk load's reservation of these row ids. Call it when their rows have been applied or have received
+    /// ordinary write intents.
     pub fn applied(&mut self, ids: IdRun) {
         for load in &mut self.0 {
             match ids.len() {
@@ -180,14 +181,14 @@ impl Loads {
         }
     }
 
-    /// Whether a reader of the key at `snapshot` has to wait.
+    /// Whether a reader of the key has to wait for a bulk load that its `snapshot` may include.
     pub fn delay_key(&self, key: &[u8], snapshot: CommitTs) -> bool {
         let mut delaying = self.0.iter().filter(|load| load.owner.delays(snapshot));
         delaying.any(|load| load.keys.contains(key))
     }
 
-    /// Releases the next few key locks that the owner's bulk loads took in the statement `from` or later. Returns false if
-    /// no such locks were left.
+    /// Releases a few of the key locks that the bulk loads of `owner` hold. Only locks from the statement `from` and later
+    /// statements are released. Returns false if no such locks were left.
     pub fn release_some(&mut self, owner: &Rc<IntentOwner>, from: CommandNumber) -> bool {
         let is_it = |load: &Load| load.command >= from && Rc::ptr_eq(&load.owner, owner);
         let Some(at) = self.0.iter().position(is_it) else {

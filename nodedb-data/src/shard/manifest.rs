@@ -27,14 +27,15 @@ const MANIFEST_EXTENTS_MAX: usize = (BLOCK_BYTES - ROOT_HEADER_BYTES) / Extent::
 pub struct Root {
     pub database: u64,
     pub shard: ShardId,
-    /// The shard's checkpoint number, which grows by one with each checkpoint. Of the two roots, the one with the larger
-    /// number is current.
+    /// The shard's checkpoint number, which grows by one with each checkpoint. A shard's file has two root blocks, and the
+    /// one with the larger number is current.
     pub sequence: u64,
     /// The LSN of the shard's last record that the checkpoint includes.
     pub lsn: Lsn,
     /// An upper bound of all commit timestamps that had been assigned when the checkpoint was made.
     pub clock: CommitTs,
-    /// The WAL chain that the shard was logging to when the checkpoint was made. Recovery needs no older chain.
+    /// The WAL chain (one core's log for one run of the server) that the shard was writing to at the checkpoint. Recovery
+    /// needs no older chain.
     pub chain: ChainId,
     /// The position in `chain` at which recovery starts to read.
     pub from: Position,
@@ -42,7 +43,8 @@ pub struct Root {
 }
 
 impl Root {
-    /// Encodes the root. Fails with 54000 if the manifest has more extents than fit in a root.
+    /// Encodes the checkpoint's root block. Fails with 54000 if the manifest is stored in more extents than the root block
+    /// can list.
     pub fn encode(&self) -> Result<Vec<u8>> {
         if self.manifest.len() > MANIFEST_EXTENTS_MAX {
             return Err(nodedb_types::Failure::new(
@@ -72,7 +74,7 @@ impl Root {
         Ok(out)
     }
 
-    /// Decodes the root of a database's shard; `None` if the block holds no valid one.
+    /// Decodes a checkpoint's root block. Returns `None` if the bytes are not a valid root for this database and shard.
     pub fn decode(bytes: &[u8], database: u64, shard: ShardId) -> Option<Root> {
         let whole = bytes.len() == BLOCK_BYTES && bytes.starts_with(&MAGIC);
         if !whole || bytes[12..16] != root_crc(bytes).to_le_bytes() {
@@ -82,15 +84,15 @@ impl Root {
         (root.database == database && root.shard == shard).then_some(root)
     }
 
-    /// The newer valid root of two blocks.
+    /// Decodes the two root blocks of a shard's file and returns the newest valid one, if any.
     pub fn newest(blocks: &[Vec<u8>; 2], database: u64, shard: ShardId) -> Option<Root> {
         let whole = blocks.iter();
         let whole = whole.filter_map(|block| Root::decode(block, database, shard));
         whole.max_by_key(|root| root.sequence)
     }
 
-    /// If the block is a root in a format version that this program cannot read, returns that version and whether the
-    /// checksum is valid.
+    /// Detects a root block that was written in an unsupported format version. Returns that version and whether the block's
+    /// checksum is valid. Returns `None` for any other block.
     pub fn other_version(bytes: &[u8]) -> Option<(u32, bool)> {
         let found = version(bytes)?;
         (found.0 != VERSION).then_some(found)
@@ -154,7 +156,7 @@ pub struct Manifest {
     /// they are below the checkpoint's LSN.
     pub open: Vec<TxnId>,
     pub segments: PageGroups,
-    /// Number of the next segment of the row log.
+    /// The number that the next new segment of the row log gets.
     pub next_segment: u32,
     pub tables: Vec<TableEntry>,
 }
@@ -180,11 +182,12 @@ pub struct TableEntry {
     pub indexes: Vec<IndexEntry>,
 }
 
-/// The record of why a damaged table was set aside.
+/// The record of why a damaged table was set aside (taken out of service).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SetAsideMark {
     pub why: String,
-    /// Whether committed records for the table were skipped. If none were, the next startup tries to load the table again.
+    /// Whether committed WAL records for the damaged table were skipped. If none were skipped, the next startup tries to
+    /// load the table again.
     pub has_skipped: bool,
 }
 
@@ -193,7 +196,7 @@ pub struct SetAsideMark {
 pub struct ColumnsEntry {
     pub heads: PageGroups,
     pub parts: PageGroups,
-    /// The number that the next new page in `parts` gets.
+    /// The page number for the next page that is added to `parts`.
     pub next: u32,
 }
 
@@ -209,7 +212,7 @@ pub struct IndexEntry {
 pub struct SnapshotEntry {
     pub header: Vec<u8>,
     pub pages: Option<PageGroups>,
-    /// Id and extents of each part.
+    /// The parts of the index snapshot. Each has an id and the extents that store it.
     pub parts: Vec<(u64, Vec<Extent>)>,
 }
 
@@ -266,7 +269,7 @@ impl Manifest {
 }
 
 impl TableEntry {
-    /// Returns all page groups of the table, and the other extents that its entry refers to.
+    /// Returns the disk space that this table uses in the checkpoint: all its page groups, and all its other extents.
     pub fn extents(&self) -> (PageGroups, Vec<Extent>) {
         let (mut groups, mut parts) = ([&self.pages[..], &self.locations[..]].concat(), Vec::new());
         if let Some(columns) = &self.columns {
@@ -447,8 +450,8 @@ fn table(fields: &mut Fields<'_>) -> Result<(u32, Extent)> {
     Ok((number, extent(fields)?))
 }
 
-/// Returns the paths of the WAL segments that are missing although the replay of one of these checkpoints must start in
-/// them. The check does not use the data directory's file inventory.
+/// Checks that the WAL segment in which each checkpoint's replay starts still exists, and returns the paths of the missing
+/// segments. The check does not rely on the data directory's file inventory.
 pub fn missing_for<'a>(
     roots: impl Iterator<Item = &'a Root>,
     chains: &[Chain],

@@ -65,7 +65,7 @@ impl Shard {
         }
     }
 
-    /// The last LSN given to a record.
+    /// The last LSN that was assigned to a WAL record of this shard.
     pub fn last_lsn(&self) -> Lsn {
         self.last_lsn.get()
     }
@@ -94,8 +94,8 @@ impl Shard {
         self.last_lsn.set(Lsn(self.last_lsn.get().0 - 1));
     }
 
-    /// Advances the durable LSN to a record that was synced or read back from the WAL. Returns false if `lsn` does not
-    /// directly follow the previous durable LSN.
+    /// Advances the shard's durable LSN to `lsn`, after that record was synced or read back from the WAL. Returns false if
+    /// `lsn` does not directly follow the previous durable LSN.
     pub fn advance(&self, lsn: Lsn) -> bool {
         let follows = lsn.0 == self.durable_lsn.get().0 + 1;
         self.durable_lsn.set(lsn);
@@ -125,8 +125,8 @@ impl Shard {
         self.applied_lsn.set(lsn);
     }
 
-    /// Resets the last assigned LSN to the durable LSN, after unsynced records were abandoned. Their LSNs are then assigned
-    /// again.
+    /// Takes back all LSNs above the durable LSN, so that they are assigned again. Call it after unsynced WAL records were
+    /// abandoned.
     pub fn rewind(&self) {
         self.last_lsn.set(self.durable_lsn.get());
     }
@@ -163,14 +163,16 @@ impl Shard {
         self.dropping.borrow_mut().push(Rc::downgrade(table));
     }
 
-    /// A segment of the row log that is worth compacting. Each is returned once.
+    /// Returns the number of a row log segment that is worth compacting, if there is one. Each segment is returned only
+    /// once.
     pub fn take_sparse(&self) -> Option<u32> {
         self.log.borrow_mut().take_sparse()
     }
 
-    /// Compacts one row version, the one at `offset` in a segment. If it is the newest version of a live row, it moves to
-    /// the end of the row log. Older versions stay for the snapshots that read them. Returns the version's size in bytes
-    /// and whether it was moved, or `None` at the end of the segment.
+    /// Compacts the row version at `offset` in a row log segment. The newest version of a live row is moved to the end of
+    /// the row log. An older version stays in place for the snapshots that read it.
+    ///
+    /// Returns the version's size in bytes and whether it was moved, or `None` at the end of the segment.
     pub fn compact(&self, segment: u32, offset: usize) -> Result<Option<(usize, bool)>, PageMiss> {
         let mut log = self.log.borrow_mut();
         let Some(found) = log.find(segment, offset)? else {
@@ -185,7 +187,7 @@ impl Shard {
         Ok(Some((location.bytes(), table.is_some())))
     }
 
-    /// The bytes of row versions that the shard's row log keeps.
+    /// The total size in bytes of the row versions that the shard's row log keeps.
     pub fn row_bytes(&self) -> usize {
         self.log.borrow().live_bytes()
     }

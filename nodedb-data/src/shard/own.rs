@@ -52,7 +52,8 @@ impl OwnRow {
             .map(|(_, content)| content)
     }
 
-    /// Returns the row's content after the transaction's last write, or `None` if the row does not exist then.
+    /// Returns the row's content after the transaction's last write. Returns `None` if the row does not exist at that
+    /// point, for example because it was deleted.
     pub fn content(&self) -> Content {
         match self.versions.last() {
             Some((_, content)) => content.clone(),
@@ -153,10 +154,10 @@ fn push_step(steps: &mut Chunks<Step>, command: CommandNumber, key: Arc<[u8]>) {
     });
 }
 
-/// The result of rolling back one entry in a transaction's list of locks and writes. It says how the row's write intent
-/// must change.
+/// The change to a row's write intent that results from rolling back one of a transaction's locks or writes.
 pub enum Undone {
-    /// The write intent does not change. The lock or write was made by an earlier statement, which is not rolled back.
+    /// The write intent does not change, because the lock or write belongs to an earlier statement that is not being rolled
+    /// back.
     Nothing,
     /// The transaction no longer locks the row with this key.
     Released(Arc<[u8]>),
@@ -192,8 +193,8 @@ impl OwnRows {
         }
     }
 
-    /// Records a statement's write to a row that is locked and has a row id. Returns the bytes of the older versions that
-    /// were discarded.
+    /// Records that the statement `command` has written a row. The row must be locked and have a row id. Returns the size
+    /// in bytes of the row's older uncommitted versions that this write discards.
     pub fn write(
         &mut self,
         key: &Arc<[u8]>,
@@ -234,8 +235,9 @@ impl OwnRows {
         dropped
     }
 
-    /// Does one step of rolling back the statement `from` and all later statements. Returns the effect on the write intent
-    /// and the bytes of the discarded versions. The caller repeats it until it returns `None`.
+    /// Does one step of rolling back the locks and writes of the statement `from` and all later statements. Returns the
+    /// resulting change to a write intent, and the size in bytes of the discarded row versions. Call it repeatedly until it
+    /// returns `None`.
     pub fn undo_last(&mut self, from: CommandNumber) -> Option<(Undone, usize)> {
         if self.steps.back().is_none_or(|last| last.command_max < from) {
             let step = self.passed.pop()?;
@@ -250,8 +252,8 @@ impl OwnRows {
         Some(self.take_back(step.key, from, false))
     }
 
-    /// Rolls back the writes that the statement `from` and later statements made to one row. The row stays locked. `place`
-    /// is the position of the row's entry in the transaction's list of locks and writes.
+    /// Rolls back one row's writes by the statement `from` and later statements, but keeps the row locked. `place`
+    /// identifies the row by its position in the transaction's list of locks and writes.
     pub fn undo_at(&mut self, place: usize, from: CommandNumber) -> Option<(Undone, usize)> {
         let key = self.steps.iter_from(place).next()?.key.clone();
         Some(self.take_back(key, from, true))
@@ -309,8 +311,9 @@ impl OwnRows {
         (Undone::Held(key, intent_row), dropped)
     }
 
-    /// Removes and returns the next locked row, in the order of the transaction's locks and writes. It is used when the
-    /// transaction ends. Returns `Some(None)` if that row was already returned, and `None` if nothing is left.
+    /// Removes and returns the transaction's next locked row, when the transaction ends. It follows the transaction's list
+    /// of locks and writes, in which a row can appear several times. Returns `Some(None)` for a row that was already
+    /// returned, and `None` at the end of the list.
     #[allow(clippy::option_option)]
     pub fn take_next(&mut self) -> Option<Option<(Arc<[u8]>, OwnRow)>> {
         let Step { key, .. } = self.steps.pop_front().or_else(|| self.passed.pop())?;
@@ -344,7 +347,8 @@ pub struct OwnVersion<'a> {
     pub birth: CommitTs,
 }
 
-/// A table as a statement of an open transaction sees it.
+/// A view of a table for one statement of an open transaction. It includes the uncommitted writes of the transaction's
+/// earlier statements.
 pub struct View {
     table: Rc<Table>,
     own: Rc<RefCell<OwnRows>>,

@@ -25,7 +25,7 @@ fn effects_of_prepare(payload: &[u8]) -> Result<Option<Fields<'_>>> {
     Ok(Piece::read(fields)?.is_none().then_some(fields))
 }
 
-/// Fails with XX001 if a replay cannot read this payload. It copies no rows.
+/// Checks that WAL replay could decode this payload, and fails with XX001 if it could not. The check copies no rows.
 pub fn check_readable(kind: RecordKind, payload: &[u8]) -> Result<()> {
     let effects = match kind {
         RecordKind::Schema => return decode_step(payload).map(drop),
@@ -55,9 +55,10 @@ pub struct PreparedAt {
 }
 
 impl PreparedAt {
-    /// Encodes this location as the payload of a transaction's outcome record, and appends it to `out`. For each WAL chain
-    /// it writes the LSN (8 bytes), the chain's epoch (4) and core (2), the number of frames (2) and the position of each
-    /// frame (8). If there are no frames, it writes only the LSN.
+    /// Appends this location to `out`, as the payload of the WAL record that logs the transaction's outcome.
+    ///
+    /// For each WAL chain it writes the LSN (8 bytes), the chain's epoch (4) and core (2), the number of frames (2) and the
+    /// position of each frame (8). If there are no frames, it writes only the LSN.
     pub fn encode(&self, out: &mut Vec<u8>) {
         if self.frames.is_empty() {
             out.extend_from_slice(&self.lsn.0.to_le_bytes());
@@ -75,7 +76,7 @@ impl PreparedAt {
         }
     }
 
-    /// Reads the payload of a Decided record in `shard`.
+    /// Decodes the location of a transaction's Prepare records from the payload of its Decided record in `shard`.
     pub fn decode(shard: ShardId, payload: &[u8]) -> Result<PreparedAt> {
         let fields = &mut Fields::new(payload);
         let mut frames = Vec::new();
@@ -94,7 +95,8 @@ impl PreparedAt {
         }
     }
 
-    /// Adds the location of another Prepare record to the entry for `shard` in `all`, and creates that entry if needed.
+    /// Records where a Prepare record was written in the WAL. `all` has one entry for each shard, and the entry for `shard`
+    /// is created if needed.
     pub fn note(all: &mut Vec<PreparedAt>, shard: ShardId, lsn: Lsn, chain: ChainId, at: Position) {
         match all.iter_mut().find(|p| p.shard == shard) {
             Some(known) => {

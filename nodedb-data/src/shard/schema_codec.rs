@@ -229,8 +229,8 @@ fn collection_head(fields: &mut Fields<'_>) -> Result<Collection> {
     })
 }
 
-/// Returns a placeholder table definition without columns, from a record that creates or alters a table. It is used when
-/// [`decode_step`] cannot read the whole record.
+/// Creates a placeholder table definition without columns from the WAL record that creates or alters the table. It is the
+/// fallback for a record that [`decode_step`] cannot decode completely.
 pub fn placeholder(payload: &[u8]) -> Option<Arc<Collection>> {
     let ([1 | 7], rest) = payload.split_first_chunk::<1>()? else {
         return None;
@@ -240,7 +240,8 @@ pub fn placeholder(payload: &[u8]) -> Option<Arc<Collection>> {
     (!head.id.is_system()).then(|| Arc::new(Collection { key, ..head }))
 }
 
-/// Returns the id of the table in a record that adds an index, even if [`decode_step`] cannot read the whole record.
+/// Extracts the table's id from a WAL record that adds an index. It works even if [`decode_step`] cannot decode the whole
+/// record.
 pub fn indexed_collection(payload: &[u8]) -> Option<CollectionId> {
     match payload {
         [3, _, _, _, _, id @ ..] => Some(CollectionId(u32::from_le_bytes(*id.first_chunk()?))),

@@ -12,25 +12,25 @@ use super::table::Table;
 /// Characters of a reason that a checkpoint keeps.
 const REASON_CHARS_MAX: usize = 500;
 
-/// The state of a damaged table while it is set aside.
+/// The state of a damaged table while it is set aside (taken out of service).
 pub(super) struct SetAside {
     pub mark: SetAsideMark,
     /// A record was skipped since the table's records were last copied out.
     is_copy_due: bool,
-    /// The table's original entry in the checkpoint manifest. It is set if the table failed to load and is therefore empty
-    /// in memory. Later checkpoints write this entry again.
+    /// The table's original entry in the checkpoint manifest, if the table failed to load. Such a table is empty in memory,
+    /// so later checkpoints write this entry again.
     pub unloaded: Option<Rc<TableEntry>>,
 }
 
-/// Whether an error is caused by the table's content and not by the disk. Disk errors may be temporary, so they stop the
-/// core instead of setting the table aside.
+/// Whether an error is caused by the table's content rather than by the disk. Such an error takes only that table out of
+/// service. A disk error may be temporary, so it stops the core instead.
 pub fn is_of_table(failure: &Failure) -> bool {
     !matches!(failure.code(), SqlState::IoError | SqlState::DiskFull)
 }
 
 impl SetAsideMark {
-    /// Creates the mark for a damaged table that is set aside because of `failure`. The mark says that no WAL record has
-    /// been skipped yet.
+    /// Creates the record that a table is set aside (taken out of service) because of `failure`. Initially it says that
+    /// none of the table's WAL records have been skipped.
     pub fn new(failure: &Failure) -> SetAsideMark {
         SetAsideMark {
             why: failure.message().chars().take(REASON_CHARS_MAX).collect(),
@@ -44,13 +44,14 @@ impl Table {
         self.set_aside.borrow().is_some()
     }
 
-    /// Why the table is set aside, if it is.
+    /// Returns the reason why the table is set aside (out of service because it is damaged), or `None` if it is in service.
     pub fn set_aside_mark(&self) -> Option<SetAsideMark> {
         let state = self.set_aside.borrow();
         state.as_ref().map(|state| state.mark.clone())
     }
 
-    /// Sets the table aside as damaged. A table that is already set aside keeps its first mark.
+    /// Sets the table aside, which takes it out of service as damaged. If it is already set aside, the original reason is
+    /// kept.
     pub fn mark_set_aside(&self, mark: SetAsideMark, unloaded: Option<Rc<TableEntry>>) {
         assert!(!self.id.is_system(), "a node needs its system tables");
         self.set_aside.borrow_mut().get_or_insert(SetAside {
@@ -60,8 +61,8 @@ impl Table {
         });
     }
 
-    /// Whether a committed WAL record must be skipped because the table is set aside as damaged. If so, also notes that the
-    /// next checkpoint must save a copy of the record before it ends.
+    /// Returns true if the table is set aside (out of service as damaged), so that its committed WAL records must be
+    /// skipped. In that case it also flags the table, so that the next checkpoint saves a copy of the skipped records.
     pub fn skips_record(&self) -> bool {
         let mut state = self.set_aside.borrow_mut();
         if let Some(state) = &mut *state {
@@ -79,7 +80,7 @@ impl Table {
             .is_some_and(|state| std::mem::take(&mut state.is_copy_due))
     }
 
-    /// Fails with XX001 if this shard has set the table aside.
+    /// Fails with XX001 if this shard has set the table aside (taken it out of service as damaged).
     pub fn check_usable(&self) -> Result<()> {
         match self.is_set_aside() {
             true => Err(self.set_aside_failure()),
@@ -87,7 +88,7 @@ impl Table {
         }
     }
 
-    /// Creates the error for a request to a table that this or another shard has set aside.
+    /// Creates the error for a request to a table that is set aside (out of service as damaged) on this or another shard.
     #[cold]
     pub fn set_aside_failure(&self) -> Failure {
         let message = format!(

@@ -99,8 +99,8 @@ pub struct Table {
     pub shard: ShardId,
     pub id: CollectionId,
     pub(super) collection: RefCell<Arc<Collection>>,
-    /// The fill-in values of added columns, encoded as a row. A row that was written before a column was added takes that
-    /// column's value from here.
+    /// The values that older rows have in columns that were added later, encoded as one row. A row that was written before
+    /// a column was added takes that column's value from here.
     pub(super) added: RefCell<Option<Arc<[u8]>>>,
     /// The amount of recent WAL, in bytes, to retain for the table's change streams. If it is set, changes are logged with
     /// before images and emitted as events.
@@ -128,7 +128,7 @@ pub struct Table {
     pub is_aged: Cell<bool>,
     /// Whether the table is in the core's list of tables whose indexes may need merging.
     pub is_unmerged: Cell<bool>,
-    /// The bytes that this table contributes to the core's `FixedMemory`.
+    /// The table's non-evictable memory in bytes, as last measured. This amount is included in the core's `FixedMemory`.
     pub measured: Cell<usize>,
     /// Fault injection for tests: if set, row updates are not applied to the indexes.
     pub loses_updates: Cell<bool>,
@@ -178,7 +178,7 @@ impl Table {
         }
     }
 
-    /// Whether changes become events, for a stream or for a live query.
+    /// Whether changes to the table are emitted as events, because a change stream or a live query needs them.
     pub fn emits(&self) -> bool {
         self.emit.get().is_some() || self.watched.get().1
     }
@@ -198,7 +198,7 @@ impl Table {
         self.collection.borrow().has_key()
     }
 
-    /// Whether a row of the table has expired by `now_us`, microseconds since 1970.
+    /// Whether the row has expired at the time `now_us`, which is in microseconds since 1970.
     pub fn is_expired(&self, row: &[u8], now_us: i64) -> Result<bool> {
         self.collection.borrow().is_expired(row, now_us)
     }
@@ -210,7 +210,8 @@ impl Table {
         *self.collection.borrow_mut() = collection;
     }
 
-    /// Calls `see` with a row version, extended by the columns that were added after it was written.
+    /// Calls `see` with a row version, after filling in the columns that were added to the table since the version was
+    /// written.
     pub(super) fn show<T>(&self, version: Version<'_>, see: impl FnOnce(Version<'_>) -> T) -> T {
         match &*self.added.borrow() {
             None => see(version),
@@ -226,9 +227,10 @@ impl Table {
         self.alive.borrow().len()
     }
 
-    /// Allocates a row id for a new row. The caller must place a write intent with it in the same turn. Returns `None` if
-    /// the next few ids were all taken, and the caller then tries again. Fails with 54000 if all ids of the shard are in
-    /// use.
+    /// Allocates a row id for a new row. The caller must reserve the id with a write intent in the same turn.
+    ///
+    /// Returns `None` if the next few ids were all taken, and the caller then tries again. Fails with 54000 if all ids of
+    /// the shard are in use.
     pub fn take_id(&self) -> Result<Option<Surrogate>> {
         let (locations, intents) = (self.locations.borrow(), self.intents.borrow());
         let mut ids = self.ids.borrow_mut();
@@ -300,7 +302,7 @@ impl Table {
         }
     }
 
-    /// The newest applied version of the row with this key, if it is alive.
+    /// Returns the newest applied version of the row with this key, or `None` if no live row has the key.
     pub fn applied(&self, key: &[u8]) -> Result<Option<NewestVersion>, PageMiss> {
         self.applied_row(self.surrogate_of(key)?)
     }
@@ -321,8 +323,8 @@ impl Table {
         })))
     }
 
-    /// Returns the state of a key as `writer` sees it. It never returns [`KeyState::Applied`]: if the key has no write
-    /// intent, it looks up the applied row and returns that.
+    /// Returns whether `writer` may write the key, and the newest version of the key's row. If the key has no write intent,
+    /// the row is looked up in the table, so the result is never [`KeyState::Applied`].
     pub fn newest(&self, key: &[u8], writer: &Rc<IntentOwner>) -> Result<KeyState, PageMiss> {
         self.newest_by(key, writer, || self.surrogate_of(key))
     }
@@ -362,7 +364,8 @@ impl Table {
         !self.history.borrow().tombstones_of(key).is_empty()
     }
 
-    /// Returns the ids of the live row with this key and of deleted rows with this key that a snapshot may still see.
+    /// Returns the ids of all rows with this key that a snapshot may see: the live row, and any deleted rows that are still
+    /// kept.
     pub fn surrogates_of(&self, key: &[u8]) -> Result<Vec<Surrogate>, PageMiss> {
         let mut all = self.history.borrow().tombstones_of(key).to_vec();
         all.extend(self.surrogate_of(key)?);
@@ -427,14 +430,15 @@ impl Table {
         }
     }
 
-    /// Runs one step of [`Table::visible`]. The caller must just have checked that `snapshot` is not too old.
+    /// Makes one attempt to read the row version that is visible at `snapshot`, for [`Table::visible`]. The caller must
+    /// just have checked that `snapshot` is not too old.
     ///
-    /// `at` is the row version to start at, or [`Location::NONE`] for the newest. After a page miss it holds the version to
-    /// resume at, so a long version chain need not be in memory all at once. That location stays valid as long as the
-    /// snapshot does, because the versions older than an invisible one are kept for the snapshot.
+    /// `at` is the row version to start at, or [`Location::NONE`] for the newest. After a page miss, `at` holds the version
+    /// to resume at, so a long version chain need not be in memory all at once. That location stays valid as long as the
+    /// snapshot does, because the snapshot keeps the older versions from being released.
     ///
-    /// The newest version is looked up again on each try. It may be a tombstone that the snapshot sees, which can be
-    /// released during the wait.
+    /// The location of the newest version is not saved in `at`, but looked up on each attempt. That version may be a
+    /// visible tombstone, which can be released while the caller waits for the page.
     pub fn visible_from<T>(
         &self,
         surrogate: Surrogate,
@@ -556,7 +560,7 @@ impl Table {
         self.locations.borrow_mut().set(surrogate, location);
     }
 
-    /// Whether the latest applied state has the row.
+    /// Whether the row exists after all commits that have been applied so far.
     pub fn is_alive(&self, surrogate: Surrogate) -> bool {
         self.alive.borrow().contains(surrogate.get())
     }
@@ -610,8 +614,8 @@ impl Table {
         }
     }
 
-    /// Replaces an index with an empty, unbuilt one. The index must have no readers. If a build of the old index is
-    /// running, it continues but does not affect the new one.
+    /// Replaces an index with an empty one that still has to be built. The old index must have no readers. A build that is
+    /// still running on the old index continues, but does not affect the new index.
     pub(super) fn reset_index(&self, id: IndexId) {
         for index in self.indexes.borrow_mut().iter_mut() {
             if index.definition.id == id {
@@ -661,14 +665,14 @@ impl Table {
         self.dropped.get()
     }
 
-    /// The bytes of memory that the table's indexes use outside their pages.
+    /// The memory in bytes that the table's indexes use, not counting their pages in the buffer pool.
     pub fn index_bytes(&self) -> usize {
         let indexes = self.indexes.borrow();
         indexes.iter().map(|i| i.method.borrow().bytes()).sum()
     }
 
-    /// The number of indexes added to the table since startup. If it has grown since a row was checked against the indexes,
-    /// the row must be checked again.
+    /// The number of indexes that have been added to the table since startup. A writer uses it to detect new indexes: if
+    /// the number has grown, a row that was already checked against the indexes must be checked again.
     pub fn indexes_added(&self) -> u64 {
         self.indexes_added.get()
     }
@@ -677,7 +681,7 @@ impl Table {
         !self.indexes.borrow().is_empty()
     }
 
-    /// The bytes of memory that the table uses regardless of which pages are cached, not counting row locations.
+    /// The table's non-evictable memory in bytes, not counting the row locations.
     pub fn fixed_bytes(&self) -> usize {
         self.index_bytes() + self.alive.borrow().heap_bytes()
     }

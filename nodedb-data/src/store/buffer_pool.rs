@@ -109,7 +109,8 @@ pub struct BufferPool {
 
 /// A page of any type, as the buffer pool sees it.
 pub trait PooledPage {
-    /// Returns where the page is stored on disk, so that it can be read back. Returns `None` if the page is in memory.
+    /// Returns the page's location on disk, from which an evicted page can be read back. Returns `None` if the page is in
+    /// memory.
     fn stored_at(&self) -> Option<(Extent, Rc<PendingFreeList>)>;
 
     /// Decodes the page from its bytes; false when they are invalid.
@@ -131,8 +132,9 @@ pub trait PooledPage {
 }
 
 impl BufferPool {
-    /// Creates a buffer pool for at most `limit` bytes of evictable pages. `spawn` starts the tasks that read pages. These
-    /// tasks and eviction spend from `budget`. If `faults` is set, reads miss as often as possible, for tests.
+    /// Creates a buffer pool for at most `limit` bytes of evictable pages. `spawn` starts the tasks that read pages from
+    /// disk. Reading and eviction charge their work to `budget`. `faults` is for tests: if it is set, reads cause page
+    /// misses as often as possible.
     pub fn new(limit: usize, faults: bool, budget: Rc<Budget>, spawn: Spawn) -> Rc<BufferPool> {
         Rc::new(BufferPool {
             limit: Cell::new(limit),
@@ -155,7 +157,7 @@ impl BufferPool {
         self.held[kind as usize].get()
     }
 
-    /// Bytes in memory that count against the limit.
+    /// The total size in bytes of the pages in memory that count against the buffer pool's limit.
     pub fn bytes(&self) -> usize {
         let owners = PageKind::ALL.into_iter().filter(|o| o.is_evictable());
         owners.map(|o| self.held(o)).sum()
@@ -214,9 +216,10 @@ impl BufferPool {
         self.is_over() || self.has_stale_entries()
     }
 
-    /// Runs clock eviction over at most `max` pages while the pool is over its limit, and spends [`SWEEP_UNITS`] for each.
-    /// Returns true if the pool is still over its limit. No page is visited twice, so a page that was just read survives
-    /// the turn.
+    /// Evicts pages with the clock algorithm until the pool is within its limit or `max` pages have been visited. Each
+    /// visit costs [`SWEEP_UNITS`]. Returns true if the pool is still over its limit.
+    ///
+    /// No page is visited twice in one call, so a page that was just read stays in memory for this turn.
     pub fn sweep(&self, max: usize) -> bool {
         let entries = self.hand.borrow().len();
         assert!(
@@ -250,13 +253,13 @@ impl BufferPool {
         self.hand.borrow_mut().push_back(page);
     }
 
-    /// Records that a page in the eviction clock was dropped.
+    /// Records that a page was dropped while it was on the list of the clock eviction algorithm.
     pub(super) fn leave(&self) {
         self.entries.set(self.entries.get() - 1);
     }
 
-    /// For fault injection: adds the page to the short list of recently read pages, which can be read without a page miss.
-    /// If the list is full, its oldest page expires and misses on its next read.
+    /// Marks a page as recently read, for tests that inject page misses. In such tests, only the pages in a short list of
+    /// recent pages can be read without a miss. If the list is full, its oldest page is removed from it.
     pub(super) fn note_recent(&self, page: &Rc<impl PooledPage + 'static>) {
         let Some(readable) = self.faults else {
             return;
@@ -349,8 +352,8 @@ impl PageMiss {
         }
     }
 
-    /// Polls [`PageMiss::fetch`] for a reader that keeps no state between its attempts. A failed read stays attached to its
-    /// page, and the next reader that polls gets the error.
+    /// Starts or joins the read of the page, like [`PageMiss::fetch`], for a caller that keeps no state between polls. If
+    /// the read fails, the error is stored with the page and returned to the next caller that polls.
     pub fn poll(self, waker: &Waker) -> Poll<Result<()>> {
         let failed = self
             .0
@@ -436,8 +439,8 @@ impl fmt::Debug for Fetch {
 /// The progress of a pollable row read, kept while it waits for a page.
 #[derive(Clone, Default, Debug)]
 pub struct PendingRead {
-    /// The location of the row version to examine next, or no location for the newest version. It stays valid as long as
-    /// the snapshot's history is kept.
+    /// The location of the next row version to examine, or [`Location::NONE`] to start at the newest version. The location
+    /// stays valid as long as the snapshot's row versions are kept.
     pub at: Location,
     fetch: Option<Fetch>,
 }

@@ -44,8 +44,9 @@ impl Default for Compressor {
 }
 
 impl Compressor {
-    /// Compresses content into whole blocks. Returns `None` if that would not save a block. The caller should
-    /// [recycle](Compressor::recycle) the returned buffer. `is_segment` says that the content is a row log segment.
+    /// Compresses the content of an extent and pads it to whole disk blocks. Returns `None` if compression would not save a
+    /// block. `is_segment` is true if the content is a row log segment. The caller should [recycle](Compressor::recycle)
+    /// the returned buffer.
     pub async fn compress(
         &mut self,
         content: &[u8],

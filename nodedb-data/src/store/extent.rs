@@ -17,11 +17,11 @@ use std::rc::Rc;
 
 use super::file::OpenFile;
 
-/// Bytes of a block, the unit of allocation in a shard's file.
+/// The size of a block in bytes. A block is the unit of allocation in a shard's file.
 pub const BLOCK_BYTES: usize = 8192;
-/// The maximum size of an extent in bytes. It fits a row of the largest size with its key and header.
+/// The maximum size of an extent in bytes. It is large enough for the largest row together with its key and header.
 pub const EXTENT_BYTES_MAX: usize = 1 << 20;
-/// The first block that extents may use. The blocks before it hold the two roots.
+/// The first block of a shard's file that extents may use. The blocks before it are the two checkpoint root blocks.
 pub const FIRST_BLOCK: u32 = 2;
 /// Free runs that are looked at for a fit before the file is made longer.
 const RUNS_TRIED: usize = 64;
@@ -37,7 +37,7 @@ const _: () = assert!(EXTENT_BYTES_MAX / BLOCK_BYTES <= u8::MAX as usize);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Extent {
     pub block: u32,
-    /// Bytes of the content, above 0.
+    /// The size of the extent's content in bytes. It is never 0.
     pub bytes: u32,
     /// The number of blocks that the extent takes if it is compressed (see [`super::compression`]), or 0 if it is not
     /// compressed.
@@ -107,7 +107,8 @@ pub fn bytes_of(extents: &[Extent]) -> u64 {
     blocks.sum::<u64>() * BLOCK_BYTES as u64
 }
 
-/// Extents that nothing in memory refers to any more. The last checkpoint may still name them.
+/// The list of extents that are waiting to be freed. Nothing in memory uses them any more, but the last checkpoint may
+/// still refer to them.
 #[derive(Default)]
 pub struct PendingFreeList {
     extents: RefCell<Vec<Extent>>,
@@ -231,8 +232,9 @@ impl BlockAllocator {
         self.put_back(extent.block, extent.blocks());
     }
 
-    /// Removes the next run of free blocks at or after `from` from the allocator, and returns its first block and its
-    /// length. The space behind the last extent counts as a final run, as far as it has been in use since startup.
+    /// Takes the next run of free blocks at or after `from` out of the allocator, and returns its first block and its
+    /// length. The free space after the last extent counts as a final run. That run ends at the highest block that has been
+    /// used since startup.
     pub fn take_run(&mut self, from: u32) -> Option<(u32, u32)> {
         if let Some((&first, &len)) = self.free.range(from..).next() {
             self.free.remove(&first);
@@ -274,7 +276,8 @@ impl BlockAllocator {
         }
     }
 
-    /// The number of blocks up to the end of the last extent in use, including the roots and any free blocks.
+    /// The length of the shard's file in blocks, up to the end of the last extent in use. It includes the root blocks and
+    /// any free blocks in between.
     pub fn end(&self) -> u32 {
         self.end
     }

@@ -81,7 +81,8 @@ impl OpenFile {
         Ok(self.io.close(self.file).await?)
     }
 
-    /// Reads the raw blocks of the two roots. A block is shorter, or empty, if the file ends early.
+    /// Reads the file's two checkpoint root blocks without decoding them. If the file is too short, a block is truncated or
+    /// empty.
     pub async fn read_roots(&self) -> Result<[Vec<u8>; 2]> {
         let mut roots = [Vec::new(), Vec::new()];
         let buf = self.io.buffer(2 * BLOCK_BYTES);
@@ -122,7 +123,7 @@ impl OpenFile {
     }
 }
 
-/// The failure for an extent whose checksum is wrong.
+/// Creates the error for an extent whose checksum is wrong.
 pub fn not_written(shard: ShardId, extent: Extent) -> Failure {
     let what = format!("checksum mismatch in block {}", extent.block);
     damaged(shard, &what)
@@ -149,7 +150,7 @@ pub struct StoreFile {
     kept: RefCell<BTreeSet<u32>>,
 }
 
-/// The folder of the shards' files, `<data>/store`, made durably when it is missing.
+/// Returns the folder of the shards' files, `<data>/store`, and creates it durably if it is missing.
 pub async fn open_dir(io: &IoHandle, data_dir: &Path) -> Result<PathBuf> {
     let dir = data_dir.join("store");
     match io.create_dir(&*dir).await {
@@ -221,7 +222,7 @@ impl StoreFile {
         Ok(self.io.close(self.file).await?)
     }
 
-    /// Reads the raw blocks of the two roots. See [`OpenFile::read_roots`].
+    /// Reads the file's two checkpoint root blocks without decoding them. See [`OpenFile::read_roots`].
     pub async fn read_roots(&self) -> Result<[Vec<u8>; 2]> {
         let file = self
             .pending_free
@@ -244,7 +245,8 @@ impl StoreFile {
         written
     }
 
-    /// Adds the file to the inventory of its data directory. The file must be synced and not empty.
+    /// Adds the shard's file to the inventory (the list of files that must exist in the data directory). The file must be
+    /// synced and not empty.
     pub async fn add_to_inventory(&self) -> Result<(), IoError> {
         crate::inventory::add(&self.io, &self.path).await
     }
@@ -269,14 +271,14 @@ impl StoreFile {
         OwnedExtent::new(extent, &self.pending_free)
     }
 
-    /// Begins a checkpoint: takes the extents that became unused since the last one began.
+    /// Takes the extents that have become unused since the previous checkpoint began. Call it at the start of a checkpoint.
     pub fn take_pending_free(&self) -> Vec<Extent> {
         self.unnamed.take();
         self.pending_free.take()
     }
 
-    /// Starts a write of dirty pages between checkpoints. Takes and returns the extents that earlier such writes allocated
-    /// and that are unused now. No checkpoint refers to these extents, so the caller may free them at once.
+    /// Takes the unused extents that no checkpoint refers to, so that the caller may free them at once. Such extents come
+    /// from writing dirty pages between two checkpoints. Call it at the start of each such write.
     pub fn take_unnamed(&self) -> Vec<Extent> {
         let mut unnamed = self.unnamed.borrow_mut();
         let unnamed = unnamed.get_or_insert_default();
@@ -305,8 +307,8 @@ impl StoreFile {
         unused.for_each(|&p| blocks.release(p));
     }
 
-    /// Returns long runs of free blocks to the file system. It does so only if the free space has grown considerably since
-    /// it last did. `is_at_rest` says that no writes will reuse the space soon, which lowers the threshold.
+    /// Returns long runs of free blocks to the file system, if the free space has grown considerably since the last time.
+    /// `is_at_rest` is true if no writes will reuse the space soon. Smaller amounts are then returned too.
     pub async fn give_back(&self, budget: &Budget, is_at_rest: bool) {
         let (end, free) = self.bytes();
         let free_before = self.given_back.get().min(free);
@@ -345,12 +347,12 @@ impl StoreFile {
         }
     }
 
-    /// Bytes that the next checkpoint frees.
+    /// The size in bytes of the unused extents that the next checkpoint will free.
     pub fn pending_free_bytes(&self) -> u64 {
         self.pending_free.bytes()
     }
 
-    /// Bytes of the file up to its last extent, and how many of them are free.
+    /// Returns the size of the file in bytes up to the end of its last extent, and how many of these bytes are free.
     pub fn bytes(&self) -> (u64, u64) {
         let blocks = self.blocks.borrow();
         let bytes = |blocks: u64| blocks * BLOCK_BYTES as u64;
@@ -381,8 +383,8 @@ impl StoreFile {
     }
 }
 
-/// Writes extents to a shard's file, and combines adjacent extents into one I/O. Only [`ExtentWriter::flush`] marks pages
-/// as stored, so after a failure the pages are written again.
+/// Writes extents to a shard's file, and combines adjacent extents into one I/O operation. Pages stay dirty until
+/// [`ExtentWriter::flush`] succeeds, so after a failure they are written again.
 pub struct ExtentWriter<'a> {
     file: &'a StoreFile,
     budget: &'a Budget,
@@ -513,8 +515,8 @@ impl<'a> ExtentWriter<'a> {
         Ok(())
     }
 
-    /// Writes the pages that are not on disk yet, and the page tables of their groups. Returns the number of each group
-    /// with the extent of its page table.
+    /// Writes the dirty pages of `page_table` to the file. For each page group it also writes the table that locates the
+    /// group's pages. Returns each group's number and the extent that stores that table.
     pub async fn put_pages<L: Pageable>(
         &mut self,
         page_table: &PageTable<L>,
@@ -621,9 +623,10 @@ impl<'a> ExtentReader<'a> {
         self.seen.len()
     }
 
-    /// Protects the extents of a table or index that failed to load, so that they are not overwritten. This covers the
-    /// extents in `kept` and all extents read since [`ExtentReader::count`] returned `count`. It also covers the page
-    /// groups in `groups`, and those of their pages that can be found.
+    /// Protects the extents of a table or index that failed to load, so that they are not overwritten.
+    ///
+    /// It protects the extents in `kept`, the page groups in `groups`, and every page of these groups that can be located.
+    /// It also protects all extents that were read after [`ExtentReader::count`] returned `count`.
     pub async fn keep(
         &mut self,
         count: usize,
@@ -648,8 +651,9 @@ impl<'a> ExtentReader<'a> {
         Ok(())
     }
 
-    /// Loads evictable pages that several tables share, like [`ExtentReader::get_pages`]. A damaged page does not fail the
-    /// load, and its extent is returned instead. Such a page is read again on demand, so only its readers fail.
+    /// Loads evictable pages that several tables share, like [`ExtentReader::get_pages`]. The load does not fail on a
+    /// damaged page, but returns the extents of all damaged pages. Such a page is read again when it is needed, so only the
+    /// queries that need it fail.
     pub async fn get_shared_pages<L: Pageable>(
         &mut self,
         tables: &[(u32, Extent)],
@@ -709,8 +713,9 @@ impl<'a> ExtentReader<'a> {
         Ok(all)
     }
 
-    /// Loads the pages that these page tables list. It loads all of them if their kind is never evicted, and otherwise as
-    /// many as fit the buffer pool.
+    /// Loads page groups from a checkpoint into `page_table`. `tables` has each group's number and the extent that lists
+    /// its pages. Pages that are never evicted are all loaded. Evictable pages are loaded only while the buffer pool has
+    /// room.
     pub async fn get_pages<L: Pageable>(
         &mut self,
         tables: &[(u32, Extent)],

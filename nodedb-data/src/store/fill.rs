@@ -48,7 +48,7 @@ impl Fills {
         group.map_or(Fill::default(), |group| group.fills[at])
     }
 
-    /// Adds bytes to a segment.
+    /// Adds `more` to the used bytes and live bytes of a row log segment.
     pub fn add(&mut self, segment: u32, more: Fill) {
         let (group, at) = split(segment);
         if self.groups.len() <= group {
@@ -79,7 +79,8 @@ impl Fills {
         fill.live
     }
 
-    /// Marks a segment as full. From now on it can be chosen for compaction if it is sparse.
+    /// Marks a row log segment as full. From now on it can be chosen for compaction once less than half of its bytes are
+    /// live.
     pub fn close(&mut self, segment: u32) {
         if self.get(segment).is_sparse() {
             self.sparse.insert(segment);
@@ -100,7 +101,8 @@ impl Fills {
         }
     }
 
-    /// Takes the first sparse segment for compaction. It skips `last`, the segment that is still growing.
+    /// Takes the first row log segment that needs compaction because less than half of its bytes are live. It skips `last`,
+    /// the segment that is still growing.
     pub fn take_sparse(&mut self, last: Option<u32>) -> Option<u32> {
         let mut sparse = self.sparse.iter().copied();
         let found = sparse.find(|&segment| Some(segment) != last)?;

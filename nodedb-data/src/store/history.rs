@@ -22,7 +22,7 @@ use crate::chunks::Chunks;
 /// tombstone if the write was a delete. Both are released once no older snapshot exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The largest commit timestamp of this entry and all before it.
+    /// The maximum commit timestamp among this history entry and all earlier entries.
     pub running_max: CommitTs,
     pub surrogate: Surrogate,
     /// The location of the superseded row version, or [`Location::NONE`] if there was none.
@@ -112,23 +112,24 @@ impl History {
         self.floor
     }
 
-    /// Bytes kept for old snapshots.
+    /// The size in bytes of the old row versions that are kept for old snapshots.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The bytes kept for old snapshots, plus the memory of the history's entries.
+    /// The memory in bytes that the MVCC history uses: the row versions kept for old snapshots, plus the history's own
+    /// entries.
     pub fn memory(&self) -> usize {
         self.bytes + self.entries.len() * size_of::<Entry>()
     }
 
-    /// Returns the `running_max` timestamp of the oldest history entry. If that entry is released by force, this becomes
-    /// the oldest readable snapshot.
+    /// Returns the `running_max` timestamp of the oldest entry in the MVCC history. If that entry is released while still
+    /// in use, snapshots older than this timestamp can no longer be read.
     pub fn oldest(&self) -> Option<CommitTs> {
         self.entries.front().map(|e| e.running_max)
     }
 
-    /// Returns the largest commit timestamp up to and including the `count` oldest history entries.
+    /// Returns the maximum commit timestamp among the `count` oldest entries of the MVCC history.
     pub fn end_of(&self, count: usize) -> Option<CommitTs> {
         let last = self.entries.len().min(count).checked_sub(1)?;
         Some(self.entries[last].running_max)

@@ -29,8 +29,7 @@ use nodedb_types::{ShardId, Surrogate};
 
 use crate::row_set::BlockSet;
 
-/// How the ids of each collection are divided among the shards. Fixed for the life of a data
-/// directory.
+/// The layout that divides each collection's row ids among the shards. It is fixed for the life of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IdSpace {
     /// The number of ids in one id range. It is a power of two.
@@ -58,7 +57,7 @@ impl IdSpace {
     }
 }
 
-/// The ids of a collection that one shard owns.
+/// The part of a collection's row ids that one shard owns.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardIds {
     space: IdSpace,
@@ -124,12 +123,13 @@ impl ShardIds {
         is_own.then(|| before + u64::from(id & (self.space.ids_per_range - 1)))
     }
 
-    /// Whether each aligned chunk of [`CHUNK_IDS`] ordinals maps to consecutive ids.
+    /// Whether each chunk of the row location table covers consecutive row ids. This is true if the size of an id range is
+    /// a multiple of the chunk size, [`CHUNK_IDS`].
     pub fn has_whole_chunks(&self) -> bool {
         self.space.ids_per_range.is_multiple_of(CHUNK_IDS)
     }
 
-    /// Whether rows of the shard can have this id.
+    /// Whether this row id belongs to the shard.
     pub fn owns(&self, surrogate: Surrogate) -> bool {
         self.ordinal(surrogate).is_some()
     }
@@ -148,7 +148,8 @@ impl IdRun {
         IdRun { first, more: 0 }
     }
 
-    /// Creates the run of `first` and the `more` ids after it. All must be in one id range.
+    /// Creates a run of consecutive row ids that starts at `first` and has `more` further ids. All of them must be in one
+    /// id range.
     pub fn new(first: Surrogate, more: u16) -> IdRun {
         assert!(
             (first.get() as u16).checked_add(more).is_some(),
@@ -223,8 +224,8 @@ impl IdAllocator {
         }
     }
 
-    /// Restores the cursor from a checkpoint. Ordinals from `end` on are free. Returns false if `next` or `end` exceeds the
-    /// shard's ordinals.
+    /// Restores the row id allocator from a checkpoint. `next` is the saved cursor, and everything from `end` on is free.
+    /// Both are ordinals (the shard's own row numbers). Returns false if either is out of range for the shard.
     pub fn restore(&mut self, next: u64, end: u64) -> bool {
         self.next = next;
         self.grow_to(next.max(end));
@@ -236,7 +237,7 @@ impl IdAllocator {
         self.next
     }
 
-    /// Moves the cursor past an id that a log record assigns to a new row.
+    /// Moves the allocator's cursor past a row id that a WAL record has assigned to a new row.
     pub fn observe(&mut self, surrogate: Surrogate) {
         if let Some(ordinal) = self.share.ordinal(surrogate) {
             debug_assert_eq!(
@@ -254,8 +255,9 @@ impl IdAllocator {
         self.end = self.end.max(whole.min(self.share.ordinals()));
     }
 
-    /// Returns the next range of ordinals (the shard's own row numbers) to search for a free row id. The range lies in one
-    /// chunk of the location table. `used` is the number of ids in use, and must be below the shard's capacity.
+    /// Returns the next range in which to search for a free row id, as ordinals (the shard's own row numbers). The range
+    /// lies within one chunk of the row location table. `used` is the number of ids in use, and must be below the shard's
+    /// capacity.
     pub fn candidates(&mut self, used: u64) -> Range<u64> {
         assert!(used < self.share.capacity(), "the caller refuses the row");
         if self.next >= self.end {
@@ -270,14 +272,15 @@ impl IdAllocator {
         self.next..self.end.min((self.next / chunk + 1) * chunk)
     }
 
-    /// Returns the ordinals (the shard's own row numbers) directly after the last allocated one. The range does not extend
-    /// past the current id range or the current chunk of the location table.
+    /// Returns the range that directly follows the last allocated row id, as ordinals (the shard's own row numbers). It
+    /// ends at the end of the current id range or of the current chunk of the row location table, whichever comes first.
     pub fn following(&self) -> Range<u64> {
         let together = u64::from(CHUNK_IDS).min(self.share.ids_per_range());
         self.next..self.end.min(self.next.next_multiple_of(together))
     }
 
-    /// Moves the cursor to `ordinal`. The ordinals below it are now in use or were skipped.
+    /// Moves the row id allocator's cursor to `ordinal` (the shard's own row number). All lower ordinals are now in use or
+    /// were skipped.
     pub fn advance(&mut self, ordinal: u64) {
         debug_assert!(
             ordinal <= self.end,

@@ -17,7 +17,7 @@ use super::node;
 /// Deepest tree: with at least two cells a page, 2^32 keys need no more; usual ones have four.
 const DEPTH_MAX: usize = 40;
 
-/// A key and its surrogate.
+/// An entry of the primary key index: a key and its row id.
 pub type KeyEntry = (Box<[u8]>, u32);
 
 pub struct KeyIndex {
@@ -148,8 +148,8 @@ impl KeyIndex {
         }
     }
 
-    /// Inserts a prefix of `entries`, whose keys must be new: the first entry, and the entries that directly follow it in
-    /// the same leaf. Returns the number inserted.
+    /// Inserts the first of `entries`, and possibly some following entries that belong directly after it in the same leaf.
+    /// Returns the number of entries inserted. The keys must not be in the index yet.
     pub fn insert_some(
         &mut self,
         store: &mut PageStore,
@@ -206,8 +206,8 @@ impl KeyIndex {
         }
     }
 
-    /// Removes a prefix of `entries`, which must exist: the first entry, and the entries that directly follow it in the
-    /// same leaf. Returns the number removed.
+    /// Removes the first of `entries`, and any following entries that come directly after it in the same leaf. Returns the
+    /// number of entries removed. The entries must be in the index.
     pub fn remove_some<K: AsRef<[u8]>>(
         &mut self,
         store: &mut PageStore,

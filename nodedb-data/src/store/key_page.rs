@@ -124,7 +124,7 @@ impl PageStore {
         Ok(Ref::map(self.pages.read(id.0)?, |page| &**page))
     }
 
-    /// Replaces the page `id`, which must have been read in this turn.
+    /// Replaces the content of the page `id`. The page must have been read earlier in the same turn.
     pub fn replace(&mut self, id: PageId, page: Box<Page>) {
         assert!(is_page_size(page.len()), "a reader accepts the page's size");
         *self.pages.change(id.0) = page;

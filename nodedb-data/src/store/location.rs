@@ -24,8 +24,8 @@ const CHUNK: usize = CHUNK_IDS as usize;
 /// Locations that a chunk has memory for at first.
 const CHUNK_MIN: usize = 8;
 
-/// One chunk of the location table, with the row locations of [`CHUNK_IDS`] consecutive ordinals (the shard's own row
-/// numbers). It stores them only up to the last one that was set.
+/// One chunk of the row location table. It covers [`CHUNK_IDS`] consecutive ordinals (the shard's own row numbers), but
+/// allocates memory only up to the last one that has a location.
 #[derive(Clone, Default)]
 pub struct Chunk {
     locations: Vec<Location>,
@@ -155,7 +155,7 @@ impl LocationTable {
         Some(split(self.share.ordinal(surrogate)?))
     }
 
-    /// The newest version of the row; [`Location::NONE`] when the id names no row.
+    /// Returns the location of the row's newest version, or [`Location::NONE`] if no row has this id.
     pub fn get(&self, surrogate: Surrogate) -> Location {
         let ordinal = self.split(surrogate);
         let found = ordinal.and_then(|(chunk, slot)| Some(self.chunks.peek(chunk)?.get(slot)));
@@ -267,7 +267,7 @@ impl LocationTable {
         used
     }
 
-    /// Returns the ordinal after the highest one in use, or 0 if the table is empty.
+    /// Returns the highest ordinal (the shard's own row number) in use plus one, or 0 if the table is empty.
     pub fn end(&self) -> u64 {
         let Some(number) = self.chunks.numbers().last() else {
             return 0;
@@ -277,8 +277,8 @@ impl LocationTable {
         u64::from(number) * u64::from(CHUNK_IDS) + last.map_or(0, |slot| slot as u64 + 1)
     }
 
-    /// Removes and returns up to `max` locations of the lowest ids, and frees their chunk once it is empty. Returns `None`
-    /// if no chunk is left.
+    /// Removes and returns up to `max` row locations, starting at the lowest row id. A chunk of the location table is freed
+    /// once it is empty. Returns `None` if no chunk is left.
     pub fn take_some(&mut self, max: usize) -> Option<Vec<Location>> {
         let number = self.chunks.numbers().next()?;
         let mut chunk = self.chunks.change(number);
@@ -294,8 +294,8 @@ impl LocationTable {
         Some(taken)
     }
 
-    /// Calls `visit` with each used id and its location, starting at the ordinal `from`, until `visit` returns false.
-    /// Returns the ordinal to resume at, or `None` at the end of the table.
+    /// Calls `visit` with each row id in use and its location, until `visit` returns false. It starts at `from`, which is
+    /// an ordinal (the shard's own row number). Returns the ordinal to resume at, or `None` at the end of the table.
     pub fn walk(
         &self,
         from: u64,

@@ -104,7 +104,7 @@ pub fn set_value(page: &mut Page, slot: usize, value: u32) {
     page[at..at + 4].copy_from_slice(&value.to_le_bytes());
 }
 
-/// Compares two keys. They are short, so this is faster than a call of `memcmp`.
+/// Compares two keys bytewise. Keys are short, so this is faster than calling `memcmp`.
 #[inline]
 pub fn compare(mut a: &[u8], mut b: &[u8]) -> std::cmp::Ordering {
     while let (Some((x, rest_a)), Some((y, rest_b))) =
@@ -229,8 +229,9 @@ pub fn split_off(page: &mut Page, from: usize, right: &mut Page) {
     remove_all(page, from..cells);
 }
 
-/// Returns the slot at which to split a full page into halves of about equal bytes. For an insert at the end, the left page
-/// keeps nearly all cells, so that ascending keys fill their pages.
+/// Returns the slot at which to split a full B+tree page, so that both halves have about the same size in bytes. If the new
+/// key goes at the end, the left page keeps nearly all cells instead. Inserting keys in ascending order therefore produces
+/// full pages.
 pub fn split_point(page: &Page, inserting_at: usize) -> usize {
     let cells = count(page);
     assert!(cells >= 2, "a full page has several cells");

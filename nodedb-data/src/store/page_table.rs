@@ -19,7 +19,7 @@ use std::rc::Rc;
 use super::buffer_pool::{BufferPool, PageKind, PageMiss, PageRead, PooledPage};
 use super::extent::{Extent, OwnedExtent, PendingFreeList};
 
-/// The number of pages in a page group. It is small enough for the group's table of entries to fit into one disk block.
+/// The number of pages in a page group. It is chosen so that the on-disk list of a group's pages fits into one disk block.
 pub const GROUP: usize = 512;
 /// The size in bytes of one page's entry in the on-disk table of its page group.
 pub const ENTRY_BYTES: usize = Extent::ENCODED + 4;
@@ -41,7 +41,7 @@ pub trait Pageable: Clone + 'static {
     fn memory(&self) -> usize;
 }
 
-/// The extent that stores the table of a page group, if the table is on disk.
+/// The extent that stores the list of a page group's pages, if that list has been written to disk.
 #[derive(Default)]
 pub struct GroupExtent(RefCell<Option<OwnedExtent>>);
 
@@ -269,7 +269,7 @@ impl<L> Drop for PageFrame<L> {
     }
 }
 
-/// A group of consecutively numbered pages, with the extent that stores the table of their entries.
+/// A group of consecutively numbered pages. It also has the extent in which the list of these pages is stored on disk.
 pub struct Group<L> {
     entries: Vec<Option<PageEntry<L>>>,
     pub mark: GroupExtent,
@@ -290,8 +290,8 @@ impl<L> Clone for PageEntry<L> {
 }
 
 impl<L> Group<L> {
-    /// Iterates over the group's entries up to its last page. Each is a page with its note (a number set by the owning
-    /// structure), or `None` for a gap.
+    /// Iterates over the page numbers of the group, up to its last page. Each item is a page and its note (a number that
+    /// the owning structure stores with the page), or `None` if the page number is unused.
     pub fn entries(&self) -> impl Iterator<Item = Option<(&Rc<PageFrame<L>>, u32)>> {
         let last = self.entries.iter().rposition(Option::is_some);
         let used = &self.entries[..last.map_or(0, |l| l + 1)];
@@ -427,7 +427,7 @@ impl<L: Pageable> PageTable<L> {
         entry.expect("a page in use exists").frame.read()
     }
 
-    /// Borrows a page if it exists and is in memory. Injected faults do not affect this call.
+    /// Borrows a page if it exists and is in memory. Page misses that tests inject do not affect this call.
     pub fn peek(&self, number: u32) -> Option<Ref<'_, L>> {
         self.entry(number)?.frame.peek()
     }
@@ -470,7 +470,8 @@ impl<L: Pageable> PageTable<L> {
         })
     }
 
-    /// Replaces a page in memory with another representation that encodes to the same bytes.
+    /// Replaces the in-memory representation of a page without making the page dirty. `page` must encode to the same bytes
+    /// as the old representation.
     pub fn convert(&self, number: u32, page: L) {
         let frame = &self.entry(number).expect("a page in use exists").frame;
         debug_assert!(
@@ -481,7 +482,7 @@ impl<L: Pageable> PageTable<L> {
         frame.content.replace(Some(page));
     }
 
-    /// Pins or unpins a page, if it exists. Returns whether it was pinned.
+    /// Pins or unpins a page, if it exists. Returns whether the page was pinned before the call.
     pub fn set_pinned(&self, number: u32, is_pinned: bool) -> bool {
         self.entry(number)
             .is_some_and(|entry| entry.frame.set_pinned(is_pinned))
@@ -499,13 +500,14 @@ impl<L: Pageable> PageTable<L> {
         self.buffer_pool.has_room(self.kind)
     }
 
-    /// Creates the frame of a page that a checkpoint has stored, for [`PageTable::restore`]. If `page` is `None`, the
-    /// content is read on demand.
+    /// Creates a clean [`PageFrame`] for a page that a checkpoint stored in the extent `stored`. The frame is passed to
+    /// [`PageTable::restore`]. If `page` is `None`, the content is read on demand.
     pub fn stored(&self, page: Option<L>, stored: OwnedExtent) -> Rc<PageFrame<L>> {
         PageFrame::new(page, Some(stored), &self.buffer_pool, self.kind)
     }
 
-    /// Restores a page group from a checkpoint, given the extent of its table and its entries.
+    /// Restores a page group from a checkpoint. `loaded` has the group's pages, and `table` is the extent that lists them
+    /// on disk.
     pub fn restore(&mut self, number: u32, table: OwnedExtent, loaded: Vec<LoadedEntry<L>>) {
         assert!(loaded.len() <= GROUP, "the table's length was checked");
         let entries = loaded.into_iter();
@@ -528,8 +530,8 @@ impl<L: Pageable> PageTable<L> {
 pub mod tests {
     use super::*;
 
-    /// The size of a test page, in bytes. Two such pages exceed the minimum amount that the buffer pool always keeps in
-    /// memory.
+    /// The size of a test page, in bytes. Two such pages together exceed the amount of clean pages that the buffer pool
+    /// never evicts.
     pub const BYTES: usize = 600 << 10;
 
     impl Pageable for u32 {

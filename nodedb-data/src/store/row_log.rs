@@ -80,7 +80,7 @@ const _: () = assert!(64 - SEGMENT_SHIFT > 32);
 
 impl Location {
     pub const NONE: Location = Location(0);
-    /// The location of a row that is in the table's columnar storage instead of a segment. The row is found there by its
+    /// The special location of a row that is in columnar storage instead of the row log. Such a row is looked up by its row
     /// id; see [`super::columns`].
     pub const COLUMNS: Location = Location(1 << 63);
 
@@ -293,7 +293,7 @@ pub struct RowLog {
     unused: Rc<pieces::Unused>,
 }
 
-/// The location, collection and row id of a version that compaction finds in a segment.
+/// Describes a row version that compaction has found in a segment: its location, its collection and its row id.
 pub struct VersionInfo {
     pub location: Location,
     pub collection: CollectionId,
@@ -389,8 +389,8 @@ impl RowLog {
         }
     }
 
-    /// Appends a row version and returns its location. The version counts as live. It also counts as the row's current
-    /// version, unless it is a tombstone.
+    /// Appends a row version to the row log and returns its location. Its bytes count as live. Unless it is a tombstone, it
+    /// is also counted as the current version of its row.
     pub fn append(&mut self, version: &Version<'_>) -> Location {
         if is_stub(version.row) {
             return self.put_stub(version);
@@ -542,8 +542,8 @@ impl RowLog {
         }))
     }
 
-    /// Moves the newest version of an existing row to the end of the row log, and returns its new location. Nothing except
-    /// the location table may still refer to the old location.
+    /// Moves the newest version of an existing row to the end of the row log, and returns its new location. The row
+    /// location table must hold the only reference to the old location.
     pub fn relocate(&mut self, location: Location) -> Result<Location, PageMiss> {
         debug_assert!(!location.is_deletion(), "compaction moves only live rows");
         let bytes = self.read(location)?.0.to_vec();
@@ -552,8 +552,8 @@ impl RowLog {
         Ok(moved)
     }
 
-    /// Whether a location read from a checkpoint could be valid in this row log. Call it only right after the log was
-    /// loaded.
+    /// Whether a location that was read from a checkpoint is plausible for this row log. Call it only right after the row
+    /// log was loaded.
     pub fn could_hold(&self, location: Location) -> bool {
         let extent = location.segment().and_then(|n| self.segments.extent(n));
         let end = location.offset() + location.bytes();

@@ -12,14 +12,14 @@ use super::segment::{parse_segment_name, segment_name};
 use crate::inventory;
 use crate::io::{IoError, IoErrorKind, IoHandle, OpenMode};
 
-/// A WAL chain: the log that one core wrote during one run of the server. The struct lists the chain's segments, and has
-/// its end position once a newer chain has recorded that.
+/// A WAL chain: the log that one core wrote during one run of the server. The struct lists the chain's segments. It also
+/// has the chain's end position, if a newer chain has recorded it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Chain {
     pub id: ChainId,
     /// Numbers of the segments that exist, ascending.
     pub segments: Vec<u32>,
-    /// The position at which the WAL chain ends for good. If it is `None`, the end must be found by reading the chain.
+    /// The final end position of the WAL chain. If it is `None`, the end must be found by reading the chain.
     pub end: Option<Position>,
 }
 
@@ -38,9 +38,10 @@ pub async fn open_dir(io: &IoHandle, data_dir: &Path) -> Result<PathBuf, WalErro
     Ok(dir)
 }
 
-/// Lists the WAL chains of a directory, ordered by epoch and core, each with its end if that was logged.
+/// Lists the WAL chains in a directory, ordered by epoch and core. A chain's end position is included if a newer chain has
+/// recorded it.
 ///
-/// Fails with [`WalError::Corrupt`] if two chains log different ends for a third chain.
+/// Fails with [`WalError::Corrupt`] if two chains record different ends for the same chain.
 pub async fn scan_chains(
     io: &Rc<IoHandle>,
     dir: &Path,
@@ -71,9 +72,10 @@ pub async fn list_segments(
     Ok(segments)
 }
 
-/// Collects the end positions that newer WAL chains have recorded for older chains, even for chains that have been removed.
+/// Returns the end position of each older WAL chain, as newer chains have recorded it. The result includes chains that have
+/// since been removed.
 ///
-/// Fails with [`WalError::Corrupt`] if two chains record different ends for a third chain.
+/// Fails with [`WalError::Corrupt`] if two chains record different ends for the same chain.
 pub async fn all_logged_ends(
     io: &Rc<IoHandle>,
     dir: &Path,
@@ -150,8 +152,8 @@ pub fn epoch_after(names: &[String]) -> u32 {
 impl Chain {
     /// Returns the position at which to start reading the retained part of the WAL chain.
     ///
-    /// Segment 0 is skipped if the segments right after it were removed. In that case it is kept only for its record of
-    /// where older chains end.
+    /// If the segments right after segment 0 have been removed, reading starts after that gap. Segment 0 is then kept only
+    /// because it records where older chains end.
     pub fn beginning(&self) -> Position {
         match self.segments[..] {
             [0, next, ..] if next > 1 => Position::new(next, 0),
@@ -160,7 +162,7 @@ impl Chain {
         }
     }
 
-    /// Returns for each segment how many of its bytes hold frames. The chain's end must be known.
+    /// Returns the number of bytes that WAL frames occupy in each segment of the chain. The chain's end must be known.
     pub async fn used_bytes(&self, io: &IoHandle, dir: &Path) -> Result<Vec<u64>, WalError> {
         let end = self.end.unwrap_or(Position::START);
         let mut used = Vec::with_capacity(self.segments.len());
@@ -180,8 +182,8 @@ impl Chain {
         Ok(used)
     }
 
-    /// Removes the WAL segments that begin at or after the chain's end, and returns their number. Such segments are unused
-    /// or hold a torn write. Call it only after every new chain has recorded this end.
+    /// Removes the WAL segments beyond the end of this chain, and returns how many were removed. These segments are unused
+    /// or hold a torn write. Call it only after every new chain has recorded where this chain ends.
     pub async fn trim(&mut self, io: &IoHandle, dir: &Path) -> Result<usize, WalError> {
         let end = self
             .end
@@ -190,11 +192,11 @@ impl Chain {
             .await
     }
 
-    /// Removes the segments of an older WAL chain that lie wholly before `position`, and returns their number. A position
-    /// past the last segment removes all of them.
+    /// Removes the segments of an older WAL chain that lie wholly before `position`, and returns how many were removed. A
+    /// position past the last segment removes all of them.
     ///
-    /// The first segment is kept if `names_ends` is true, because it records where earlier chains end. So chains are
-    /// released oldest first.
+    /// If `names_ends` is true, the first segment is kept, because it records where earlier chains end. For that reason,
+    /// chains must be released oldest first.
     pub async fn release_before(
         &mut self,
         io: &IoHandle,

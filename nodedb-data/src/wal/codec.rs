@@ -106,7 +106,7 @@ impl fmt::Display for Position {
 /// Identifies a WAL chain: the log that one core writes during one run of the server.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ChainId {
-    /// The number of the server start that wrote the chain, counted from 1.
+    /// The number of the server run in which the WAL chain was written. The first run has the number 1.
     pub epoch: u32,
     pub core: CoreId,
 }
@@ -119,7 +119,8 @@ impl fmt::Display for ChainId {
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $code:literal,)*) => {
-        /// The kind of a WAL record. The WAL itself defines only the payload of `ChainEnd`; the core defines all others.
+        /// The kind of a WAL record. The WAL module defines the payload format of `ChainEnd` only. The code of the data
+        /// plane's cores defines all other payloads.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         #[repr(u8)]
         pub enum RecordKind { $($(#[$doc])* $name = $code,)* }
@@ -246,7 +247,7 @@ pub fn encode_records<'a>(records: impl Iterator<Item = Record<'a>> + Clone) -> 
     out
 }
 
-/// Reads back records that this process has encoded.
+/// Iterates over the WAL records in `bytes`, which this process must have encoded itself.
 pub fn records_of(mut bytes: &[u8]) -> impl Iterator<Item = Record<'_>> {
     std::iter::from_fn(move || {
         let decoded = decode_record(bytes);
@@ -335,8 +336,8 @@ impl FrameHeader {
         self.position.plus(self.frame_bytes())
     }
 
-    /// Completes a frame whose records are in place: writes the header, zeroes the padding and
-    /// puts in the checksum. `frame` is [`FrameHeader::frame_bytes`] long.
+    /// Completes a WAL frame whose records have already been written into `frame`. It writes the header, zeroes the padding
+    /// and adds the checksum. `frame` must be [`FrameHeader::frame_bytes`] long.
     pub fn finish(&self, frame: &mut [u8]) {
         assert_eq!(
             frame.len(),

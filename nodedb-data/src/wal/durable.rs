@@ -2,9 +2,11 @@
 
 use super::codec::Position;
 
-/// Proof that a statement's WAL records are durable. It wraps the value that the statement appended with those records.
+/// Proof that a statement's WAL records are durable. It wraps the value that the statement passed to the WAL along with
+/// those records.
 ///
-/// Only a finished flush creates a `Durable`. So code that requires one cannot apply, reply or emit events too early.
+/// Only a finished flush creates a `Durable`. Code that requires one therefore cannot apply changes, reply or emit events
+/// before the records are on disk.
 #[derive(Debug)]
 #[must_use = "what it holds has been committed and waits to be applied"]
 pub struct Durable<T> {

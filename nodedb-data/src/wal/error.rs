@@ -24,7 +24,7 @@ pub enum WalError {
     /// A write or sync failed. The log refuses all appends until the restart.
     #[error("the log failed: {0}")]
     Failed(IoError),
-    /// Reading, listing or preparing files failed at start.
+    /// Reading, listing or preparing WAL files failed during startup.
     #[error("{0}")]
     Io(#[from] IoError),
     /// The log has the format version of another release.

@@ -8,8 +8,8 @@ use super::codec::{FRAME_HEADER_BYTES, FrameHeader, Record, frame_is_valid};
 use crate::io::buf::round_up;
 use crate::io::{AlignedBuf, IoHandle};
 
-/// The maximum total size in bytes of the WAL frames that wait for a flush. The flush in progress may hold the same amount
-/// again. Together they bound the memory of a core's WAL.
+/// The maximum total size in bytes of the WAL frames that are waiting for a flush. A flush in progress may hold up to the
+/// same amount, so a core's WAL buffers at most twice this size.
 pub(super) const GROUP_BYTES_MAX: usize = 4 << 20;
 /// Bytes of frames from which on a later flush would save nothing.
 const LARGE_BYTES: usize = 256 << 10;
@@ -21,7 +21,8 @@ const _: () = assert!(GROUP_BYTES_MAX >= 2 * WAL_FRAME_BYTES_MAX);
 /// A WAL frame under construction. Its buffer has space reserved for the header, followed by the records.
 pub(super) struct OpenFrame<T> {
     pub(super) buf: AlignedBuf,
-    /// The values that statements appended with their records. They are handed back when this frame is durable.
+    /// The values that statements passed to the WAL along with their records. The values are handed back when this frame is
+    /// durable.
     pub(super) values: Vec<T>,
     pub(super) records: u32,
     /// Bytes used, header included.
@@ -104,12 +105,13 @@ impl<T> Group<T> {
         FRAME_HEADER_BYTES + records.iter().map(Record::encoded_bytes).sum::<usize>()
     }
 
-    /// Whether the group has room for another statement. `bytes` is the size of a frame with only that statement's records.
+    /// Whether the commit group has room for another statement's records. `bytes` is the size of a WAL frame that would
+    /// hold only these records.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
         self.bytes + bytes <= GROUP_BYTES_MAX
     }
 
-    /// Adds the records of one statement, all to one frame. There must be room.
+    /// Adds the records of one statement to the commit group, all in the same WAL frame. The group must have room for them.
     pub(super) fn add(&mut self, io: &IoHandle, records: &[Record<'_>], value: Option<T>) {
         let bytes = Self::frame_bytes_of(records) - FRAME_HEADER_BYTES;
         let fits = |frame: &OpenFrame<T>| frame.used + bytes <= self.frame_bytes_max;
@@ -152,7 +154,8 @@ impl<T> Group<T> {
         taken
     }
 
-    /// Discards the group's frames. Returns the values that statements had appended with them, in order.
+    /// Discards the commit group's WAL frames. Returns the values that statements had passed along with their records, in
+    /// order.
     pub(super) fn abandon(&mut self, io: &IoHandle) -> Vec<T> {
         self.bytes = 0;
         let mut values = Vec::new();

@@ -112,17 +112,18 @@ impl ChainReader {
         }
     }
 
-    /// Sizes the reader's buffer for reading only `bytes` bytes of the chain.
+    /// Shrinks the reader's buffer for a caller that will read only `bytes` bytes of the WAL chain.
     pub fn reading(mut self, bytes: u64) -> ChainReader {
         let bytes = bytes.min(WINDOW_BYTES as u64) as usize;
         self.window_bytes = bytes.max(FRAME_ALIGNMENT).next_multiple_of(FRAME_ALIGNMENT);
         self
     }
 
-    /// Returns the next frame, or `None` at the end of the chain. [`ChainReader::end`] then returns that end.
+    /// Returns the next WAL frame, or `None` at the end of the chain. After that, [`ChainReader::end`] returns the end
+    /// position.
     ///
-    /// If the end was not known before, the chain is first synced up to it. After a process crash, readable frames may not
-    /// have reached the disk yet.
+    /// If the end was not known in advance, the reader syncs the chain before it returns `None`. This is needed because,
+    /// after a process crash, readable frames may not have reached the disk yet.
     pub async fn next(&mut self) -> Result<Option<Frame>, WalError> {
         if self.finished {
             return Ok(None);
@@ -163,7 +164,7 @@ impl ChainReader {
         self.at
     }
 
-    /// Closes the files of a reader that is not read to the end.
+    /// Closes the reader's files. Call it when you stop reading before the end of the WAL chain.
     pub async fn close(mut self) -> Result<(), WalError> {
         self.finish().await.map(drop)
     }

@@ -30,8 +30,8 @@ pub struct WalConfig {
     /// The id of the database that the log belongs to. Frames with another id are never read.
     pub database: u64,
     pub chain: ChainId,
-    /// The length of the first segment, in bytes, a multiple of 4096. Each later segment is twice as long as the one
-    /// before. No frame is longer than the first segment.
+    /// The length in bytes of the first WAL segment, which must be a multiple of 4096. It is also the upper limit for the
+    /// size of a frame. Each later segment is twice as long as the one before.
     pub first_segment_bytes: u32,
     /// The maximum length of a segment, in bytes.
     pub segment_bytes_max: u32,
@@ -107,7 +107,7 @@ impl WalConfig {
         Ok(file)
     }
 
-    /// Creates the core's spare segment, unless it already exists.
+    /// Creates the spare WAL segment that the core keeps for a full disk, unless it already exists.
     pub(super) async fn prepare_spare(&self, io: &IoHandle) -> Result<(), IoError> {
         let bytes = self.first_segment_bytes;
         if let Some(file) = self.open_spare(io).await? {

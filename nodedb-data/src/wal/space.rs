@@ -67,8 +67,8 @@ impl<T> State<T> {
 }
 
 impl<T> Wal<T> {
-    /// Prepares segments in advance until [`Wal::close`]. It must run as a task of the core, because a flush that needs a
-    /// segment waits for it.
+    /// Creates WAL segments ahead of need, until [`Wal::close`] is called. The core must run this as a task, because a
+    /// flush that needs a new segment waits for it.
     pub async fn prepare_segments(self: Rc<Self>) {
         while let Some(task) = self.changed.until(|| self.next_task()).await {
             match task {
@@ -168,10 +168,10 @@ impl<T> Wal<T> {
         self.changed.until(is_so).await;
     }
 
-    /// Checks that there is disk space for new writes. If the disk was full, it tries again to prepare segments, and fails
-    /// with [`WalError::NoSpace`] if the disk is still full.
+    /// Checks that there is disk space for new writes. If the disk was full, it tries again to create WAL segments, and
+    /// fails with [`WalError::NoSpace`] if the disk is still full.
     ///
-    /// If the WAL chain has not begun, the next flush begins it and reports any failure.
+    /// If the WAL chain has no first segment yet, the next flush creates it and reports any failure.
     pub async fn space(&self) -> Result<(), WalError> {
         {
             let state = &mut *self.state.borrow_mut();
@@ -197,13 +197,13 @@ impl<T> Wal<T> {
         }
     }
 
-    /// Free bytes of the file system, as of the last preparation of a segment.
+    /// The free disk space in bytes, as measured when the last WAL segment was prepared.
     pub fn free_bytes(&self) -> u64 {
         self.state.borrow().free_bytes
     }
 
-    /// Waits for the next WAL segment and makes it the current one. On a full disk it uses the spare segment, but only if
-    /// all waiting records are transaction outcomes.
+    /// Waits until the next WAL segment is ready, and switches to it. If the disk is full, it uses the spare segment
+    /// instead, but only if all waiting records are transaction outcomes (commit or abort decisions).
     pub(super) async fn enter_next_segment(&self) -> Result<(), WalError> {
         {
             let state = &mut *self.state.borrow_mut();
@@ -304,7 +304,8 @@ impl<T> Wal<T> {
         }
     }
 
-    /// Returns the position of the next frame: the end of the durable log, or the start of a newly entered segment.
+    /// Returns the position at which the next WAL frame will be written. This is the end of the durable log, or the start
+    /// of the current segment if the WAL has just switched to it.
     pub(super) fn write_position(&self, state: &State<T>) -> Position {
         let current = state.current().number;
         if state.durable.segment() == current {

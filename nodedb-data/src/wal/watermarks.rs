@@ -54,8 +54,8 @@ impl LogWatermarks {
         LogWatermarks::after_backup(cores, BTreeMap::new())
     }
 
-    /// Creates the WAL watermarks for a node that has a backup. For each WAL chain of an earlier server run, `older` says
-    /// how far the last backup has copied it.
+    /// Creates the WAL watermarks for a node that has a backup. `older` maps each WAL chain of an earlier server run to the
+    /// position up to which the last backup has copied it.
     pub fn after_backup(cores: u16, older: BTreeMap<ChainId, Position>) -> LogWatermarks {
         LogWatermarks(Arc::new(Inner {
             backed_up: BackedUp {
@@ -74,9 +74,9 @@ impl LogWatermarks {
         }))
     }
 
-    /// The position of the event consumer that is furthest behind, written by the control plane. It is measured in bytes
-    /// logged by all cores together. It is 0 for a position from before this server start, and `u64::MAX` if there is no
-    /// consumer.
+    /// The WAL position of the slowest event consumer, which the control plane keeps up to date. The position counts the
+    /// bytes that all cores together have logged. It is 0 if the consumer is still reading WAL from before this server
+    /// start, and `u64::MAX` if there is no consumer.
     pub fn consumers_from(&self) -> &Arc<AtomicU64> {
         &self.0.consumers_from
     }

@@ -53,11 +53,12 @@ pub struct Wal<T> {
 
 pub(super) struct State<T> {
     group: Group<T>,
-    /// Whether the open commit group has records other than transaction outcomes.
+    /// Whether the records that wait for the next flush include any besides transaction outcomes (commit or abort
+    /// decisions).
     pub(super) has_statements: bool,
     /// Somebody waits for what the group holds.
     is_urgent: bool,
-    /// The end of the last durable frame: where the next one goes.
+    /// The position at which the last durable WAL frame ends. The next frame is written there.
     pub(super) durable: Position,
     next_sequence: u64,
     /// The segment being written. `None` until there is disk space for the first segment.
@@ -70,7 +71,7 @@ pub(super) struct State<T> {
     /// Whether the disk counts as full. It is set when a segment cannot be prepared for lack of space, and cleared when all
     /// wanted segments are prepared.
     pub(super) is_full: bool,
-    /// Free space when a segment was last prepared.
+    /// The free disk space in bytes, as measured when the last WAL segment was prepared.
     pub(super) free_bytes: u64,
     /// The length of each WAL segment that holds frames and has not been released, by segment number.
     pub(super) segments: BTreeMap<u32, u32>,
@@ -117,8 +118,8 @@ pub struct FlushFailed<T> {
     /// durable frame, and the abandoned LSNs and timestamps are free again. After [`WalError::Failed`], the outcome is
     /// unknown and the log refuses all appends.
     pub error: WalError,
-    /// The values passed with the abandoned appends, in log order. These are the appends of the failed flush and all later
-    /// ones.
+    /// The values that were passed with the abandoned appends, in log order. The appends in the failed flush are abandoned,
+    /// and so are all later ones.
     pub abandoned: Vec<T>,
 }
 
@@ -176,13 +177,15 @@ impl<T> Wal<T> {
         }
     }
 
-    /// Waits until the chain has begun, which means that it has durably logged the ends of older chains.
+    /// Waits until the WAL chain has begun. It has begun once its first segment exists and durably records where older
+    /// chains end.
     pub async fn begun(&self) {
         let is_begun = || self.has_begun().then_some(());
         self.changed.until(is_begun).await;
     }
 
-    /// Whether the chain has begun. It is false until there is disk space for the first segment.
+    /// Whether the WAL chain has begun by creating its first segment. It is false until there is disk space for that
+    /// segment.
     pub fn has_begun(&self) -> bool {
         self.state.borrow().begun
     }
@@ -268,8 +271,8 @@ impl<T> Wal<T> {
         self.appended.until(is_due).await;
     }
 
-    /// Writes and syncs the appended records that fit into the segment. Returns the values of the appends that are now
-    /// durable, in log order; the list is empty if nothing was appended.
+    /// Writes and syncs as many of the appended records as fit into the current WAL segment. Returns the values of the
+    /// appends that are now durable, in log order. The list is empty if nothing was appended.
     ///
     /// Only one task may flush. Panics if another flush is in flight.
     pub async fn flush(&self) -> Result<Vec<Durable<T>>, FlushFailed<T>> {
@@ -283,7 +286,8 @@ impl<T> Wal<T> {
         result
     }
 
-    /// Begins the WAL chain if there is now disk space for its first segment. The task that flushes calls it.
+    /// Creates the first segment of the WAL chain, if a full disk had postponed that and there is now space. The task that
+    /// flushes the WAL calls it.
     pub async fn try_begin(&self) {
         assert!(
             !self.flushing.replace(true),
@@ -297,8 +301,8 @@ impl<T> Wal<T> {
         self.changed.notify();
     }
 
-    /// Whether the WAL is idle and its durable end has yet to be recorded by [`Wal::seal`]. That is needed once after the
-    /// last write.
+    /// Whether [`Wal::seal`] should be called to record how far the WAL is durable. This is needed once after the last
+    /// write, when the WAL has become idle.
     pub fn needs_seal(&self) -> bool {
         let state = self.state.borrow();
         if state.sealed || state.failure.is_some() {
@@ -310,8 +314,8 @@ impl<T> Wal<T> {
         is_idle && (has_room || !state.is_full)
     }
 
-    /// Writes a frame that records the durable end of the WAL, if [`Wal::needs_seal`] is true. It works like a flush: only
-    /// the flushing task may call it, and it returns the values of any appends that became durable with it.
+    /// Writes a frame that records how far the WAL is durable, if [`Wal::needs_seal`] is true. This is a flush, so only the
+    /// flushing task may call it. Returns the values of any appends that became durable in the same flush.
     pub async fn seal(&self) -> Result<Vec<Durable<T>>, FlushFailed<T>> {
         if !self.needs_seal() {
             return Ok(Vec::new());
@@ -359,7 +363,8 @@ impl<T> Wal<T> {
         self.state.borrow().durable
     }
 
-    /// Describes the durable part of the chain, so that a [`super::ChainReader`] can read it while writing continues.
+    /// Returns a description of the WAL chain up to its durable end. A [`super::ChainReader`] can use it to read the chain
+    /// while writing continues.
     pub fn chain(&self) -> Chain {
         let state = self.state.borrow();
         Chain {
@@ -388,13 +393,14 @@ impl<T> Wal<T> {
         used.sum::<u64>() + u64::from(ready) + u64::from(spare)
     }
 
-    /// Records that all older chains were removed. The first segment, which logs their ends, may then be released.
+    /// Records that all older WAL chains have been removed. This chain's first segment was kept because it records where
+    /// they end, and it may now be released.
     pub fn older_chains_released(&self) {
         self.state.borrow_mut().holds_ends = false;
     }
 
-    /// Removes the segments that lie wholly before `position`, except the one in use. While older chains exist, the first
-    /// segment is kept too, because it logs their ends.
+    /// Removes the WAL segments that lie wholly before `position`, except the segment that is being written. While older
+    /// WAL chains exist, the first segment is kept too, because it records where they end.
     pub async fn release_before(&self, position: Position) -> Result<(), WalError> {
         let unneeded: Vec<u32> = {
             let state = self.state.borrow();

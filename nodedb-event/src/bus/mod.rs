@@ -45,11 +45,12 @@ impl Default for BusLimits {
 /// The result of [`Bus::next`], which tells a reader where its next events are.
 #[derive(Debug)]
 pub enum Next {
-    /// The events are in the in-memory window. Holds their batches and the position at which to continue.
+    /// The events are still in the bus's in-memory window of recent events. The variant holds their batches and the
+    /// position at which the reader continues.
     Window(Vec<Arc<EventBatch>>, EventPosition),
     /// The events must be read from the WAL, up to but excluding the commit `before`.
     Log { before: CommitTs },
-    /// The reader must wait, because no events at or after its position are final yet.
+    /// The reader must wait, because no events at or after its position have their final place in the commit order yet.
     Wait,
 }
 
@@ -81,12 +82,12 @@ impl Bus {
         }
     }
 
-    /// The timestamp below which all commits are final: no more of their events can arrive.
+    /// The commit timestamp below which the event order is final. All events of earlier commits have arrived.
     pub fn final_before(&self) -> CommitTs {
         self.final_before
     }
 
-    /// The in-memory window with the newest final events.
+    /// Returns the in-memory window of the newest events whose order is final.
     pub fn window(&self) -> &Window {
         &self.window
     }
@@ -123,8 +124,8 @@ impl Bus {
         self.mark() > self.final_before || self.ends.events.iter().any(|ring| !ring.is_empty())
     }
 
-    /// Looks for the events of `collection` from the position `from` on and below the commit `before`. Returns them if they
-    /// are in memory, and otherwise tells the reader to read the WAL or to wait.
+    /// Looks for the next events of `collection`, starting at the position `from` and stopping before the commit `before`.
+    /// Returns the events if they are in memory. Otherwise it tells the reader to read them from the WAL, or to wait.
     pub fn next(
         &self,
         collection: CollectionId,

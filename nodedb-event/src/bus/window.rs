@@ -9,8 +9,8 @@ use nodedb_types::{CollectionId, CommitTs};
 
 use super::{batch_bytes, position};
 
-/// The in-memory window of recent events. It has every batch of the commits from [`Window::start`] up to the last final
-/// commit.
+/// The in-memory window of recent events, in commit order. It has no gaps from [`Window::start`] up to the last commit
+/// whose place in that order is final.
 pub struct Window {
     start: CommitTs,
     batches: VecDeque<Arc<EventBatch>>,
@@ -61,18 +61,18 @@ impl Window {
         self.start = self.start.max(start);
     }
 
-    /// The batches of the commits from `first` on.
+    /// Iterates over the event batches with commit timestamps at or above `first`.
     pub fn since(&self, first: CommitTs) -> impl Iterator<Item = &EventBatch> {
         let at = self.batches.partition_point(|b| b.commit_ts < first);
         self.batches.range(at..).map(|batch| &**batch)
     }
 
-    /// Reads the event batches that change `collection`, from the position `from` up to but excluding the commit `before`.
-    /// It stops after about `bytes_max` bytes. Also returns the position at which to continue, or `None` if there are no
-    /// more batches.
+    /// Reads the event batches that change `collection`, starting at the position `from` and stopping before the commit
+    /// `before`. It reads at most about `bytes_max` bytes. Also returns the position at which to continue, or `None` if
+    /// there are no more batches.
     ///
-    /// That position never lies between two parts of one batch. The reader may continue in the WAL, which numbers the parts
-    /// differently.
+    /// If a batch is split into parts, the read never stops between them. The reader might continue from the WAL, where the
+    /// parts are numbered differently.
     pub fn read(
         &self,
         collection: CollectionId,

@@ -114,8 +114,8 @@ impl Index {
         }
     }
 
-    /// Adds a watch (a live query's subscription to a table) to the index. Only one of its clauses is indexed: the first of
-    /// those that the fewest other watches share.
+    /// Adds a watch (a live query's subscription to a table) to the index. The watch is indexed by only one of its filter
+    /// clauses, the one that it shares with the fewest other watches. If several tie, the first is used.
     pub(super) fn insert(&mut self, watch: u64, clauses: Vec<Clause>) {
         let crowd = |clause: &Clause| clause.iter().map(|term| self.crowd(term)).max();
         let Some(clause) = clauses.into_iter().map(disjoint).min_by_key(crowd) else {

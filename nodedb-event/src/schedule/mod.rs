@@ -43,7 +43,8 @@ pub struct Schedules {
 }
 
 impl Schedules {
-    /// Creates the state for one database. All databases of a node must share `all_runs`, which limits their runs together.
+    /// Creates the scheduling state for one database. `all_runs` limits the concurrent runs of schedules across the node,
+    /// so all databases of a node must share it.
     pub fn new(all_runs: Shares) -> Schedules {
         Schedules {
             known: HashMap::new(),
@@ -52,7 +53,7 @@ impl Schedules {
         }
     }
 
-    /// Starts a task for each schedule that is due soon and has none. Call it about once a second.
+    /// Starts a task for each schedule that is due soon and does not have a task yet. Call it about once a second.
     pub fn start_due(&mut self, database: &impl Database) {
         let now_us = database.now_us();
         let has_task = |due: &Arc<AtomicI64>| Arc::strong_count(due) > 1;

@@ -7,7 +7,8 @@ use nodedb_bridge::runtime::Runtime;
 use nodedb_bridge::share::Claimant;
 use nodedb_types::{Result, RoleId};
 
-/// One database as its schedules need it: their definitions, their history, and a way to run a statement as a role.
+/// The interface through which schedules use one database. It provides their definitions and run history, and runs a
+/// statement as a role.
 pub trait Database: Clone + 'static {
     /// The tasks and timers of the calling thread.
     fn runtime(&self) -> &dyn Runtime;
@@ -15,13 +16,13 @@ pub trait Database: Clone + 'static {
     /// The wall clock, in microseconds since 1970.
     fn now_us(&self) -> i64;
 
-    /// Whether no further run may begin, because the background jobs or the node stop.
+    /// Whether schedules must not start any more runs, because the background jobs or the node are stopping.
     fn must_stop(&self) -> bool;
 
     /// Whether the node is shutting down, which cancels running statements.
     fn is_shutting_down(&self) -> bool;
 
-    /// The committed definitions of all schedules.
+    /// Returns the committed definitions of all schedules.
     fn schedules(&self) -> Vec<Arc<Schedule>>;
 
     /// Whether a definition has been neither replaced nor dropped.
@@ -30,17 +31,21 @@ pub trait Database: Clone + 'static {
     /// Whether a schedule is paused, or is on hold after a restore.
     fn is_paused(&self, schedule: &Schedule) -> bool;
 
-    /// Reads from storage whether a schedule is paused. A change of its owner pauses it there only.
+    /// Reloads from storage whether a schedule is paused. This is needed because changing a schedule's owner records the
+    /// pause only in storage.
     fn reload_pause(&self, schedule: &Schedule) -> impl Future<Output = Result<()>>;
 
-    /// The claimant whose fair share the runs of a role count against.
+    /// Returns the claimant (the holder of a fair share of resources) that is charged for the scheduled runs of `role`.
     fn claimant(&self, role: RoleId) -> Claimant;
 
     /// The newest run in a schedule's history.
     fn last_run(&self, schedule: &Schedule) -> impl Future<Output = Result<Option<Run>>>;
 
-    /// Runs a schedule's statement as its owner, in one transaction with the run's row. The row is first `started`, and
-    /// then what `succeeded` makes of the command tag. Does nothing if the history has this due time already.
+    /// Runs a schedule's statement as the schedule's owner, and records the run in the history within the same transaction.
+    /// Does nothing if the history already has a run for this due time.
+    ///
+    /// The history row is first written as `started`. On success, it is replaced with the row that `succeeded` builds from
+    /// the command tag.
     fn run_as_owner(
         &self,
         schedule: &Schedule,
@@ -51,6 +56,7 @@ pub trait Database: Clone + 'static {
     /// Adds a failed or missed run to a schedule's history.
     fn record(&self, schedule: &Schedule, run: &Run) -> impl Future<Output = Result<()>>;
 
-    /// Deletes the runs beyond the length of a schedule's history, and all runs if the schedule was dropped.
+    /// Deletes the old runs that exceed the length limit of a schedule's history. If the schedule was dropped, deletes all
+    /// its runs.
     fn prune(&self, schedule: &Schedule) -> impl Future<Output = Result<()>>;
 }

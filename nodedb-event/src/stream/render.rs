@@ -10,7 +10,8 @@ use nodedb_bridge::port::{StreamEvent, TableVersion};
 use nodedb_types::row::RowView;
 use nodedb_types::{ActorId, DataType, Failure, Result, SqlState, Value, budget, json, key};
 
-/// Returns the change stream event that announces a new version of a table. `None` if this version is not announced.
+/// Returns the change stream event that announces a new version of a table's definition. Returns `None` if this version has
+/// no event.
 pub fn table_event(version: &TableVersion) -> Option<StreamEvent> {
     Some(StreamEvent {
         commit_ts: version.since,
@@ -54,7 +55,7 @@ impl Piece {
         event.key.len() + bytes.sum::<usize>()
     }
 
-    /// Renders the changes that the reader may see as stream events.
+    /// Renders the changes as stream events, leaving out those that the reader may not see.
     pub async fn events(self, delegate: &Delegate) -> Result<Vec<StreamEvent>> {
         match self.render.seen.is_some() && !self.changes.is_empty() {
             true => delegate.clone().run(move || self.rendered()).await,

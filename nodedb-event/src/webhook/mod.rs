@@ -16,7 +16,7 @@ use nodedb_types::limits::WEBHOOK_RETRY_AFTER_SECONDS_MAX;
 use nodedb_types::{CollectionId, Result};
 use ring::{digest, hmac};
 
-/// A batch of events, and the receiver that it goes to.
+/// One webhook delivery: a batch of events and the receiver to send them to.
 pub struct Delivery<'a> {
     pub webhook: CollectionId,
     pub url: &'a str,
@@ -26,7 +26,7 @@ pub struct Delivery<'a> {
     pub timeout_ms: u32,
     /// One JSON object for each event.
     pub events: &'a [&'a str],
-    /// The span that the receiver's work belongs to, if the events are traced.
+    /// The trace span that is passed to the webhook's receiver in the `traceparent` header, if the events are traced.
     pub trace: Option<SpanContext>,
 }
 
@@ -76,7 +76,7 @@ impl Sender {
         )))
     }
 
-    /// Returns the pause that the receiver's last `Retry-After` header asked for, and forgets it.
+    /// Returns and clears the delay that the receiver requested in its last `Retry-After` header.
     pub fn take_retry_after(&mut self) -> Duration {
         std::mem::take(&mut self.retry_after)
     }

@@ -123,7 +123,7 @@ impl Computed {
     }
 }
 
-/// Returns the Arrow schema of computed columns, each named by its position.
+/// Returns the Arrow schema of computed columns. Each column is named after its position.
 pub(super) fn schema_of_cells(cells: &[Cell]) -> SchemaRef {
     let fields = cells.iter().enumerate();
     let fields = fields.map(|(i, cell)| Field::new(i.to_string(), cell.arrow_type(), true));

@@ -10,8 +10,8 @@ use nodedb_types::{DataType, Value};
 
 type Constants = Vec<(ColumnId, Expr)>;
 
-/// Moves JSON constants in a plan above the next `LIMIT`, so that they are not copied for rows that are discarded.
-/// Projections that compute from such constants are folded first.
+/// Moves JSON constants in a plan above the next `LIMIT`, so that they are not copied for rows that the limit discards.
+/// Expressions that use such a constant are constant-folded first.
 pub(super) fn lift(rel: &mut Rel) {
     for input in rel.inputs_mut() {
         lift(input);

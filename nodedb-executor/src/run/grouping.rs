@@ -84,8 +84,8 @@ pub(super) struct Prepared {
     /// The columns that are computed before the aggregation: the keys, then the arguments and filters.
     pub cells: Cells,
     pub groups: Vec<(Arc<dyn PhysicalExpr>, String)>,
-    /// The aggregate functions, one for each call. They are followed by a first-value aggregate for each key that is
-    /// converted for grouping, to recover the key's original value.
+    /// The aggregate functions, one for each call. After them comes one first-value aggregate for each grouping key that
+    /// was converted for comparison. It recovers that key's original value.
     pub functions: Vec<Arc<AggregateFunctionExpr>>,
     pub filters: Vec<Option<Arc<dyn PhysicalExpr>>>,
     /// For each grouping key, whether the grouped value can be output directly, without recovering the original value.
@@ -247,8 +247,8 @@ pub(super) fn results(
     )
 }
 
-/// Creates an operator that passes on the rows of an aggregation. If there are none, it emits one row of totals for each
-/// empty grouping set, `()`.
+/// Creates an operator that passes on the rows of an aggregation. If the aggregation returns no rows, the operator emits
+/// one grand-total row for each empty grouping set, `()`.
 pub(super) fn or_totals(
     grouped: Input,
     rows: usize,

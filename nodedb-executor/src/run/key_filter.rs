@@ -38,7 +38,8 @@ pub(super) struct KeyFilter {
     column: ColumnId,
     /// Of the keys. The column may have a narrower or a wider type.
     data_type: DataType,
-    /// Whether the keys come from filtered rows. The keys of a whole table seldom justify testing each row.
+    /// Whether the join keys come from a filtered input. If they come from a whole table, the runtime filter is seldom
+    /// worth testing on each row.
     pub is_selective: bool,
     /// A guess at the number of keys.
     pub likely_keys: f64,
@@ -57,8 +58,8 @@ impl KeyFilter {
         }
     }
 
-    /// Creates the runtime filters for the input `side` of a join. Their keys come from `first`, the input that is read
-    /// first. Each filter is returned with the column of `first` that supplies its keys.
+    /// Creates the runtime filters that restrict the join input `side` to the keys of the other input, `first`, which is
+    /// read first. Each filter is returned with the column of `first` that supplies its keys.
     pub(super) fn of_join(
         side: &Rel,
         (first, rows): (&Rel, f64),

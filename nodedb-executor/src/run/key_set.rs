@@ -57,7 +57,7 @@ impl JoinKeys {
         }
     }
 
-    /// Adds keys; `None` when there is no memory for them.
+    /// Adds the join keys in `array`. Returns `None` if there is no memory for them.
     pub(super) fn with(mut self, array: ArrayRef) -> Option<JoinKeys> {
         let bytes = match is_integer(self.data_type) {
             true => array.len() * INTEGER_BYTES,
@@ -94,7 +94,7 @@ impl JoinKeys {
         Some(integers)
     }
 
-    /// Returns a bitmap filter of the keys. `None` if they are not integers or are too many.
+    /// Returns a bitmap filter of the join keys. Returns `None` if the keys are not integers, or if there are too many.
     pub(super) fn bitmap(&self) -> Option<Arc<KeySet>> {
         if self.len > threshold(KEYS_MAX, 2) {
             return None;

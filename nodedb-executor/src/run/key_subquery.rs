@@ -42,7 +42,7 @@ const MEMORY_SHARE: usize = 4;
 type Replacement<'a> = dyn FnMut(&Expr, &Subquery) -> Option<Expr> + 'a;
 
 /// Calls `value` for each `key IN (subquery)` condition below a ranking (`ORDER BY distance LIMIT k`), innermost first. If
-/// `value` returns an expression, that replaces the condition.
+/// `value` returns an expression, the condition is replaced with that expression.
 pub(super) fn replace(rel: &mut Rel, value: &mut Replacement<'_>) {
     for input in rel.inputs_mut() {
         replace(input, value);

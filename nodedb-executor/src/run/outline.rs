@@ -29,7 +29,8 @@ pub struct Outline {
 
 pub(crate) struct Planned {
     pub graph: Graph,
-    /// The columns that the root of the plan must produce. `parts` has the same for each shared subplan.
+    /// The columns that the root of the plan must produce. The field `parts` lists those that each shared subplan must
+    /// produce.
     pub wanted: Wanted,
     pub parts: Vec<Wanted>,
 }

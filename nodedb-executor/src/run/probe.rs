@@ -332,9 +332,10 @@ async fn evaluate(
     Ok(found.unwrap_or(Value::Null))
 }
 
-/// For `EXPLAIN` without `ANALYZE`: extracts the subqueries that would be evaluated before the main query. Each is replaced
-/// with a call of [`AHEAD`] that carries its number, counted from 1. Equal subqueries share a number, and a subquery may
-/// refer to earlier ones.
+/// Extracts the subqueries that would be evaluated before the main query, for `EXPLAIN` without `ANALYZE`. Each is replaced
+/// with the placeholder call [`AHEAD`], which carries the subquery's number, counted from 1.
+///
+/// Equal subqueries share a number. A subquery may refer to earlier ones.
 pub(super) fn set_apart(rel: &mut Rel) -> Result<Vec<Apart>> {
     let mut found: Vec<(String, Apart)> = Vec::new();
     replace(rel, &mut |subquery, dimensions| {
@@ -380,8 +381,9 @@ fn stand_in(
 /// A subquery that is evaluated before the query around it.
 pub(super) struct Apart {
     pub subquery: Subquery,
-    /// A dummy value that stands in for the subquery's result, so that the planner chooses the same ranking index as for
-    /// the real value. Only its type and dimensions matter. `None` if no index ranks by values of this type.
+    /// A dummy value that stands in for the subquery's result in `EXPLAIN`, so that the planner picks the same index as it
+    /// would for the real value. Only its type and dimensions matter. `None` if no index can rank rows by a value of this
+    /// type.
     pub like: Option<Value>,
 }
 
@@ -398,7 +400,8 @@ fn like(data_type: DataType, dimensions: Option<usize>) -> Option<Value> {
     }
 }
 
-/// Returns the number of the subquery that a call of [`AHEAD`] stands for. `None` for any other expression.
+/// If `e` is the placeholder call [`AHEAD`] for a subquery that is evaluated in advance, returns that subquery's number.
+/// Otherwise returns `None`.
 pub(crate) fn ahead(e: &Expr) -> Option<usize> {
     match arguments_of(e, &AHEAD)? {
         [Expr::Constant(Value::Int4(number), _)] => usize::try_from(*number).ok(),

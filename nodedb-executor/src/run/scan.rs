@@ -94,8 +94,8 @@ pub(super) async fn count(query: SetQuery, context: &RunContext) -> nodedb_types
     Ok(total)
 }
 
-/// Creates the operator and the columns for a relation that runs entirely as one set query: ordered rows with a limit, or a
-/// count. Returns `None` for any other relation.
+/// Creates the operator for a relation that runs entirely as one set query, such as a count or ordered rows with a limit.
+/// Returns the operator and its output columns, or `None` for any other relation.
 pub(super) fn whole(
     rel: &Rel,
     context: &RunContext,
@@ -115,7 +115,8 @@ pub(super) fn whole(
     Ok(Some((rows, columns)))
 }
 
-/// A set query or a read by key, with the expressions that compute the scan's columns from its rows.
+/// The request that a scan sends to the cores (a set query or a read by key), with the expressions that compute the scan's
+/// columns from the returned rows.
 pub(super) struct Read {
     pub source: ReadSource,
     expressions: Vec<Expr>,

@@ -126,7 +126,7 @@ impl Series {
         builder.finish().map(Some)
     }
 
-    /// All values at once; fails with 54000 beyond `values_max`.
+    /// Returns all values of the series at once. Fails with 54000 if there are more than `values_max`.
     pub(super) fn values(mut self, values_max: usize) -> Result<Vec<Value>> {
         let mut all = Vec::new();
         while self.has_next()? {

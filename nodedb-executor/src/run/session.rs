@@ -128,8 +128,8 @@ pub(super) async fn sizes(rel: &mut Rel, context: &RunContext) -> Result<Sizes> 
     Ok(sizes)
 }
 
-/// Computes the single result row of a query that reads no table, directly on the worker thread. Returns `None` for other
-/// queries, and if the computation would delay other sessions.
+/// Computes the single result row of a query that reads no table, directly on the worker thread. Returns `None` if the
+/// query has another form, or if computing it here would delay other sessions.
 pub(super) fn short_constant(
     plan: &RelationalPlan,
     context: &RunContext,

@@ -44,8 +44,8 @@ pub(super) fn of_value(array: &dyn Array, row: usize) -> usize {
     }
 }
 
-/// Returns the size of the longest value of an array, in bytes. For types that only third-party operators produce, it
-/// returns the average size.
+/// Returns the size in bytes of an array's longest value. For Arrow types that only DataFusion's own operators produce, it
+/// returns the average size instead.
 pub(super) fn of_widest(array: &dyn Array) -> usize {
     let longest = |offsets: &[i32]| {
         let lengths = offsets.windows(2).map(|pair| pair[1] - pair[0]);

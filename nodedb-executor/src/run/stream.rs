@@ -11,7 +11,7 @@ use super::operator::{Input, operator};
 
 pub(super) type Batches = BoxStream<'static, nodedb_types::Result<RecordBatch>>;
 
-/// An operator without inputs. `make` is called each time it is read.
+/// Creates an operator without inputs. Each time the operator is read, it calls `make` for a new stream of batches.
 pub(super) fn source(
     name: &'static str,
     schema: SchemaRef,

@@ -45,7 +45,7 @@ pub struct TemporaryFilesConfig {
     pub bytes_max: u64,
     /// The number of bytes that temporary files must leave free on their disk.
     pub free_bytes_min: u64,
-    /// Returns the bytes that are free on the disk of a folder.
+    /// A function that returns the number of free bytes on the disk that holds a directory.
     pub free_bytes: fn(&Path) -> io::Result<u64>,
 }
 
@@ -84,7 +84,7 @@ impl TemporaryFiles {
         self.0.written.load(Ordering::Relaxed)
     }
 
-    /// The files that a running query may use, if any.
+    /// Returns the temporary files to which a running query may spill, or `None` if it cannot spill.
     pub(super) fn of(context: &TaskContext) -> Option<Arc<TemporaryFiles>> {
         context.session_config().get_extension()
     }
@@ -175,8 +175,8 @@ impl Drop for Named {
 }
 
 impl TemporaryFile {
-    /// Appends bytes and returns where they begin. A file has one writer. Fails with 57014 when the
-    /// query was cancelled, so that operators that write for long notice it.
+    /// Appends bytes to the file and returns their offset. A file must have only one writer. Fails with 57014 if the query
+    /// was cancelled, which stops an operator that writes for a long time.
     pub fn append(&self, bytes: &[u8]) -> nodedb_types::Result<u64> {
         stop::check()?;
         let Named {

@@ -105,9 +105,10 @@ impl Waiting {
     }
 }
 
-/// Marks this thread's query, if any, as waiting for a routine, so that it does not count as running. Otherwise the
-/// routine's own queries could wait forever for a free slot. Fails with 53000 if the role exceeds its share of
-/// [`CALLING_QUERIES_MAX`].
+/// Marks this thread's query, if any, as waiting for a routine call. The query then frees its slot among the running
+/// queries, which the routine's own queries might otherwise wait for forever.
+///
+/// Fails with 53000 if the role exceeds its share of [`CALLING_QUERIES_MAX`].
 pub(super) fn calling() -> Result<Option<Waiting>> {
     let Some((pool, place)) = RUNNING.with_borrow(Clone::clone) else {
         return Ok(None);
@@ -166,7 +167,8 @@ impl<T> Worker<T> {
     }
 }
 
-/// Runs relational plans. Its threads end when it is dropped and their queries have ended.
+/// The executor, which runs relational plans on its own threads. After it is dropped, each thread exits once its query has
+/// ended.
 pub struct Executor {
     queries: Threads<Runtime>,
     pool: Arc<Pool>,
@@ -329,8 +331,7 @@ async fn run(job: Job, pool: &Pool, place: &Place) {
     }
 }
 
-/// The rows of a running query. It may be polled on any thread. It fails with XX000 when the query
-/// panicked.
+/// The stream of a running query's rows. It may be polled on any thread. It fails with XX000 if the query panics.
 pub struct RowStream {
     rows: bounded::Receiver<Message>,
     ended: bool,

@@ -16,8 +16,8 @@ use nodedb_types::{DataType, Result, Value};
 pub struct Fold {
     /// The name of the aggregate that this fold implements. It identifies the fold.
     pub name: &'static str,
-    /// The initial state, before any row is added. The values of a state are never NULL, have a fixed size and keep their
-    /// types.
+    /// The initial state of the aggregate, before any row is added. Each value in a state has a fixed type and size, and is
+    /// never NULL.
     pub initial: &'static [Value],
     /// Adds the arguments of a row to a state. Rows with a NULL argument are skipped.
     pub transition: fn(&mut [Value], &[Value]) -> Result<()>,

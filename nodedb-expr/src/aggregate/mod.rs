@@ -21,8 +21,8 @@ pub use signature::Given;
 pub(crate) use signature::Signature;
 pub use spatial::GEOMETRIES;
 
-/// The highest precision of a `numeric` argument whose sum is computed with 38 digits. The 10 spare digits leave room to
-/// add ten billion values.
+/// The highest precision of a `numeric` argument for which `sum` returns a 38-digit `numeric`. The 10 spare digits leave
+/// room to add ten billion values.
 pub const SUMMED_DIGITS_MAX: u8 = 28;
 
 const NUMBERS: Fields = Fields::As(DataType::Numeric(None));
@@ -248,7 +248,7 @@ pub enum Distinct {
     Refused,
 }
 
-/// The implementation of an aggregate. The planner's rules recognize some of them.
+/// Identifies the implementation of an aggregate. Some planner rules apply only to certain kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AggregateKind {
     CountStar,
@@ -360,7 +360,7 @@ impl AggregateKind {
         matches!(self, JsonAgg | JsonObjectAgg | JsonbAgg | JsonbObjectAgg)
     }
 
-    /// Whether the result for no rows is 0 instead of NULL.
+    /// Whether this is a counting aggregate, which returns 0 instead of NULL when there are no rows.
     pub fn is_count(self) -> bool {
         matches!(
             self,

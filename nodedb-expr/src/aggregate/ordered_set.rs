@@ -33,7 +33,8 @@ pub static ORDERED_SETS: [(&str, &str); 7] = [
     ("cume_dist", "the share of the rows up to a further row"),
 ];
 
-/// Encodes the sort direction and NULL order of a key as one character of the third argument of [`FINISH`].
+/// Encodes the direction and NULL order of a sort key as one character. [`FINISH`] takes a string of these characters as
+/// its third argument.
 pub fn direction(is_descending: bool, are_nulls_first: bool) -> char {
     char::from(b'0' + u8::from(is_descending) + 2 * u8::from(are_nulls_first))
 }
@@ -57,8 +58,8 @@ fn total(a: &[Value], b: &[Value], directions: &[u8]) -> Ordering {
 }
 
 /// The function that computes an ordered-set aggregate from the collected values of a group. Its arguments are the
-/// aggregate's name, the array of values, the sort directions of the keys, and the direct arguments. Without directions,
-/// the array is already sorted.
+/// aggregate's name, the array of values, the sort directions of the keys, and the direct arguments. If no directions are
+/// given, the array is taken as already sorted.
 pub static FINISH: Function = internal("within_group", &[Argument::Any], |values, returns| {
     let [
         Value::Text(name),

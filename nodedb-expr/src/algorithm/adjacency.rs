@@ -141,7 +141,7 @@ impl Adjacency {
         self
     }
 
-    /// Removes self-loops, and keeps only the lightest edge among parallel edges.
+    /// Removes self-loops. Of each set of parallel edges, keeps only the one with the lowest weight.
     pub fn simple(self) -> Adjacency {
         self.merged(f64::min)
     }

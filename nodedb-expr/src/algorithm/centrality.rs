@@ -12,8 +12,8 @@ const TOLERANCE: f64 = 1e-8;
 /// With the default damping, every graph reaches the default tolerance in fewer.
 const ITERATIONS: u64 = 200;
 
-/// Computes PageRank by power iteration. The rank of a vertex without edges is distributed like a random jump: over the
-/// sources, or over all vertices if no sources are given.
+/// Computes PageRank by power iteration. A vertex without outgoing edges distributes its rank like a random jump: over the
+/// source vertices, or over all vertices if no sources are given.
 pub(super) fn pagerank(edges: &Edges, options: &Options) -> Result<Answer> {
     let count = edges.vertices;
     let jumps = match options.sources.as_deref() {

@@ -50,8 +50,8 @@ pub(super) fn triangles(edges: &Edges, _: &Options) -> Result<Answer> {
     Ok(Answer::of_all([Column::Integers(counts)]))
 }
 
-/// Computes the local clustering coefficient of each vertex, as LDBC Graphalytics defines it. Among all ordered pairs of
-/// the vertex's neighbours, it is the fraction that an edge connects.
+/// Computes the local clustering coefficient of each vertex, as LDBC Graphalytics defines it. The coefficient is the
+/// fraction of ordered pairs of the vertex's neighbours that are connected by an edge.
 pub(super) fn clustering(edges: &Edges, options: &Options) -> Result<Answer> {
     let graph = undirected(edges);
     let links = match options.direction {

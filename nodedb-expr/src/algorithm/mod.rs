@@ -97,7 +97,7 @@ pub struct Call {
     pub options: Vec<String>,
     /// The aliases of the vertex tables.
     pub tables: Vec<String>,
-    /// For each edge table, the positions of its source and its destination among `tables`.
+    /// For each edge table, the positions in `tables` of its source and destination vertex tables.
     pub ends: Vec<[usize; 2]>,
     /// The position in `tables` of the table that holds the source vertices, if the call has sources.
     pub source_table: Option<usize>,
@@ -107,7 +107,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// The position of the first vertex table among the inputs.
+    /// The position of the first vertex table among the inputs of the graph algorithm's operator.
     pub const FIRST_TABLE: usize = 2;
 
     /// Returns the names and types of the result columns. If the graph has several vertex tables, extra columns say which

@@ -19,11 +19,11 @@ pub struct Environment {
     /// The generator of hidden row ids. Each call returns ids that were never used before in this data directory.
     pub row_ids: RowIds,
     pub session: Arc<SessionInfo>,
-    /// The sessions of the node, for the functions that act on them.
+    /// The interface through which SQL functions inspect and signal the sessions of the node.
     pub sessions: Arc<dyn Sessions>,
     /// The interface to sequences, if the statement calls sequence functions; see `nodedb_query::Bound::calls_sequences`.
     pub sequences: Option<Arc<dyn Sequences>>,
-    /// The rows that the earlier parts of the statement have returned so far, one table per part, in order.
+    /// The rows returned so far by earlier parts of the statement. There is one table per part, in order.
     pub written: Vec<Arc<dyn VirtualTable>>,
     /// The trigger nesting depth: the number of trigger function calls that enclose the statement.
     pub trigger_depth: usize,

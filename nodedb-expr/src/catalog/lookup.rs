@@ -116,7 +116,7 @@ pub trait NameLookup {
 
 /// Looks up roles and catalog objects, for the functions that check privileges.
 pub trait AccessLookup {
-    /// The session's own role.
+    /// Returns the session's current role.
     fn own_role(&self) -> RoleId;
 
     fn authority(&self, role: RoleId) -> Authority;

@@ -50,8 +50,8 @@ pub async fn evaluate_all(
     columns.iter().map(whole).collect()
 }
 
-/// Whether the expressions must be evaluated row by row. That is so if they contain several calls of routines or sequence
-/// functions, and at least one call has side effects.
+/// Whether the expressions must be evaluated row by row to keep their calls in order. This is true if they call routines or
+/// sequence functions more than once, and at least one call has side effects.
 pub fn is_ordered<'e>(expressions: impl IntoIterator<Item = &'e Expr>) -> bool {
     let (mut calls, mut has_effects) = (0, false);
     for e in expressions {

@@ -29,8 +29,8 @@ use crate::size::{check_length, heap_bytes};
 /// Rows of an operation over whole arrays that count as one unit of work.
 const ROWS_PER_UNIT: usize = 16;
 
-/// Evaluates an expression for each row of `batch`. For an empty batch nothing is evaluated, not even constants. This
-/// avoids combining a single-value operand with an empty array.
+/// Evaluates an expression for each row of `batch`. For an empty batch it evaluates nothing, not even constants, so that a
+/// one-value operand is never combined with an empty array.
 pub fn evaluate(expr: &Expr, batch: &RecordBatch) -> Result<ArrayRef> {
     if batch.num_rows() == 0 {
         return Ok(new_empty_array(&arrow_type(&expr.data_type())));
@@ -315,8 +315,8 @@ fn call(
     })
 }
 
-/// Charges a function call to the statement's budget. It charges the time for one pass over the arguments, and memory for a
-/// result of twice their size. A function that needs more must charge the rest itself.
+/// Charges a function call to the statement's budget: the time for one pass over the arguments, and the memory for a result
+/// twice as large as the arguments. A function that needs more must charge the rest itself.
 pub fn pay_for_call(arguments: &[Value]) {
     let size: usize = arguments.iter().map(heap_bytes).sum();
     budget::scan(size);

@@ -165,8 +165,9 @@ const PREPARED_BYTES_TOTAL: usize = 16 << 10;
 ///
 /// Only small values are folded, because plans stay cached for a long time and no statement is charged for preparing. Each
 /// operand and result is limited to [`PREPARED_BYTES_MAX`] bytes, and all results together to [`PREPARED_BYTES_TOTAL`].
-/// Calls that return text, documents or bytes are not folded, because a result can be far longer than its operands, as with
-/// `repeat`. Everything else, including expressions that fail, is left to each execution.
+///
+/// Calls that return text, documents or bytes are not folded, because their result can be very long, as with `repeat`.
+/// Anything that is not folded here, including an expression that fails, is evaluated at each execution.
 #[derive(Default)]
 pub struct Preparation {
     kept_bytes: usize,

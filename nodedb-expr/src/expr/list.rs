@@ -122,8 +122,8 @@ impl ConstantSet {
         })
     }
 
-    /// Builds a set from the result of a subquery. An index looks up such a set as a whole, and `EXPLAIN` does not show its
-    /// values.
+    /// Builds a set of constants from the result of a subquery. An index looks up all values of such a set together, and
+    /// `EXPLAIN` does not show them.
     pub fn computed(values: Vec<Value>, data_type: DataType) -> Result<ConstantSet> {
         Ok(ConstantSet {
             is_computed: true,

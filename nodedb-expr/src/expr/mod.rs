@@ -128,8 +128,8 @@ pub enum Expr {
         explicit: bool,
     },
     Subquery(Box<Subquery>),
-    /// Evaluates the first expression once, and then returns the second. The second can use the first one's value several
-    /// times, through `Expr::Shared`.
+    /// Binds a value for reuse, like `let`. The first expression is evaluated once. The second expression gives the result,
+    /// and can refer to the first one's value through `Expr::Shared`.
     With(Box<Expr>, Box<Expr>),
     /// A reference to the value that the innermost enclosing [`Expr::With`] computes.
     Shared(DataType),
@@ -363,7 +363,7 @@ impl Expr {
         self.any(|e| matches!(e, Expr::Subquery(_)))
     }
 
-    /// Whether the expression may fail or have a side effect for some values of its columns.
+    /// Whether evaluating the expression could fail or have a side effect, for at least one possible row.
     pub fn may_fail(&self) -> bool {
         self.any(|e| {
             !matches!(

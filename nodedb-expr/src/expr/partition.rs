@@ -39,7 +39,7 @@ pub struct Leaf {
 #[derive(Debug)]
 pub struct Level {
     pub table: Arc<Collection>,
-    /// The expressions of the partition key, over the columns of the root table's scan.
+    /// The expressions of the partition key. They refer to the columns of the root table's scan.
     pub key: Vec<Expr>,
     pub children: Vec<Child>,
     /// The keys of range and list partitions in ascending order, each with its child.
@@ -115,7 +115,7 @@ impl Level {
             .or(self.default))
     }
 
-    /// Sets `marks` for the child partitions that can hold keys in the given range.
+    /// Sets `marks[i]` to true for each child partition `i` that can hold keys in the given range.
     pub fn mark(&self, (from, to): &KeyRange, marks: &mut [bool]) {
         let first = self.ranges.partition_point(|(range, _)| range.1 <= *from);
         let (mut covered, mut has_gap) = (from, false);
@@ -229,8 +229,8 @@ pub fn key_types(table: &Collection) -> Vec<DataType> {
         .collect()
 }
 
-/// The position in `partition` of each column of `parent`; `None` for a hidden one. Fails with 42804 unless both have the
-/// same columns.
+/// Returns, for each column of `parent`, its position in `partition`, or `None` for a hidden column. Fails with 42804
+/// unless both tables have the same columns.
 pub fn positions(parent: &Collection, partition: &Collection) -> Result<Vec<Option<usize>>> {
     let (name, mismatch) = (&partition.name, |message| {
         Failure::new(SqlState::DatatypeMismatch, message)
@@ -305,7 +305,8 @@ pub fn same_reference<'a>(
     same.min_by_key(|own| own.name != key.name)
 }
 
-/// Returns the position of the foreign key of `parent` that corresponds to the partition's foreign key `own`.
+/// Finds the foreign key of `parent` that corresponds to `own`, a foreign key of its partition. Returns its position among
+/// the parent's foreign keys.
 pub fn parent_reference(
     parent: &Collection,
     partition: &Collection,
@@ -317,8 +318,8 @@ pub fn parent_reference(
         .position(|key| same_reference(parent, key, partition) == Some(own))
 }
 
-/// Returns the corresponding index of a partition for each index of its parent. Each index of the partition is used at most
-/// once, and older ones are used first.
+/// Returns, for each index of the parent table, the matching index of the partition, or `None` if there is none. Each index
+/// of the partition is matched at most once, and older ones are preferred.
 pub fn same_indexes(
     (parent, indexes): (&Collection, &[Arc<Index>]),
     (partition, mut own): (&Collection, Vec<Arc<Index>>),

@@ -59,14 +59,13 @@ pub enum Rel {
         on: Expr,
     },
     /// A mark join, which implements `EXISTS`, `IN` and `ANY`. It returns each row of `left` with an added Boolean column.
-    /// The comparisons are evaluated for each row of `right` that satisfies `on`, and the column is the three-valued `OR`
-    /// of the results.
+    /// That column is the three-valued `OR` of `compare` over all rows of `right` that satisfy `on`.
     Mark {
         left: Box<Rel>,
         right: Box<Rel>,
         column: ColumnId,
         on: Expr,
-        /// Comparisons of a left value with a right one, joined by AND; none for `EXISTS`.
+        /// The comparisons of a left value with a right value, combined with `AND`. The list is empty for `EXISTS`.
         compare: Vec<(CompareOp, Expr, Expr)>,
     },
     /// Reads the rows of a subplan that is shared by several operators.
@@ -110,8 +109,8 @@ pub enum Rel {
         right: Box<Rel>,
         columns: Vec<(ColumnId, DataType)>,
     },
-    /// `WITH RECURSIVE`: returns the rows of `start`, and then repeatedly the rows of `step`, which reads the rows of the
-    /// previous round.
+    /// `WITH RECURSIVE`: returns the rows of `start`, followed by the rows of each round of `step`. Each round reads the
+    /// rows of the previous round.
     Recursive {
         name: String,
         columns: Vec<(ColumnId, DataType)>,
@@ -158,7 +157,7 @@ pub struct Scan {
     pub indexes: Arc<[Arc<Index>]>,
     /// The id of each column of the collection.
     pub columns: Vec<ColumnId>,
-    /// The ids of the four system columns that identify a row: its surrogate, version, shard and key.
+    /// The ids of the four system columns that identify a row: its row id, version, shard and key.
     pub identity: [ColumnId; 4],
     /// The values that an index must supply for each row, such as full-text matches and scores.
     pub extras: Vec<Extra>,
@@ -166,11 +165,11 @@ pub struct Scan {
     pub computed: Vec<(ColumnId, Expr)>,
     /// The number of shards and the seed of the key hash. They are set when a plan is made for an execution.
     pub shards: Option<(u16, u64)>,
-    /// The condition of the row policies, if it depends only on the row itself. It is also applied as a filter above the
-    /// scan.
+    /// The condition of the table's row policies, if that condition depends only on the row itself. The plan also applies
+    /// it as a filter above the scan.
     pub allowed: Option<Expr>,
-    /// Whether other data than the row itself decides if a row is visible. An example is a row policy that cannot be stored
-    /// in `allowed` for this reason.
+    /// Whether the visibility of a row depends on data outside that row. For example, this is true for a row policy that
+    /// reads other data, and so cannot be stored in `allowed`.
     pub is_fenced: bool,
     pub hints: ScanHints,
     /// The tree of partitions, if the scan reads a partitioned table.
@@ -238,7 +237,8 @@ impl Scan {
         own.chain(identity).chain(extras).collect()
     }
 
-    /// If `condition` has the form `row key IN (set of constants)`, returns those keys as bytes.
+    /// If `condition` tests the row's key with `IN` against a set of constants, returns those constants as encoded keys.
+    /// Otherwise returns `None`.
     pub fn key_set<'e>(&self, condition: &'e Expr) -> Option<&'e [Value]> {
         match condition {
             Expr::InSet(key, set) if key.as_column() == Some(self.identity[3]) => {
@@ -248,9 +248,11 @@ impl Scan {
         }
     }
 
-    /// Whether `condition` uses index-supplied values only as whole Boolean terms, such as `text_match(…)` under `AND`,
-    /// `OR` or `NOT`. It is false if the condition uses a score, or a match inside another expression. Only the executor
-    /// can test those.
+    /// Whether `condition` uses index-supplied values only as Boolean terms, such as `text_match(…)` under `AND`, `OR` or
+    /// `NOT`.
+    ///
+    /// Returns false if it uses a score, or nests a match inside another kind of expression. Only the executor can test
+    /// such a condition.
     pub fn is_plain(&self, condition: &Expr) -> bool {
         let extra = |id: ColumnId| self.extras.iter().find(|extra| extra.column == id);
         match condition {
@@ -313,7 +315,7 @@ pub struct AggregateCall {
 }
 
 impl AggregateCall {
-    /// Its arguments, filter and sort keys.
+    /// Iterates over the aggregate call's arguments, filter and sort keys.
     pub fn expressions(&self) -> impl Iterator<Item = &Expr> {
         let order = self.order.iter().map(|key| &key.expr);
         self.arguments.iter().chain(&self.filter).chain(order)
@@ -788,7 +790,7 @@ impl Rel {
         }
     }
 
-    /// Whether it is a [`Rel::barrier`], which is the same as `OFFSET 0`.
+    /// Whether this operator is a security barrier ([`Rel::barrier`]), which is represented as `OFFSET 0`.
     pub fn is_barrier(&self) -> bool {
         matches!(self, Rel::Limit { limit: None, offset: Some(offset), .. }
             if offset.constant() == Some(&Value::Int8(0)))
@@ -798,8 +800,8 @@ impl Rel {
         matches!(self, Rel::Values { rows, .. } if rows.is_empty())
     }
 
-    /// Replaces subtrees that can never return a row with an empty relation, and drops the operators above them that become
-    /// empty too.
+    /// Replaces each subtree that can never return a row with an empty relation. Operators that become empty as a result
+    /// are replaced too.
     pub fn prune(&mut self) {
         for input in self.inputs_mut() {
             input.prune();

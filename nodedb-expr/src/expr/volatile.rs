@@ -94,7 +94,7 @@ impl Rel {
         self.calls(Sought::Routines)
     }
 
-    /// Whether it calls `pg_notify`.
+    /// Whether the relation calls `pg_notify`.
     pub fn notifies(&self) -> bool {
         self.calls(Sought::Notifications)
     }

@@ -381,7 +381,7 @@ fn holds(sorted: &[Value], wanted: &Value) -> bool {
             .is_ok()
 }
 
-/// Compares two arrays element by element, with NULLs last. If no elements differ, the shapes decide.
+/// Compares two arrays element by element, with NULLs last. If no elements differ, it compares the arrays' shapes.
 pub(super) fn compared(a: &Array, b: &Array) -> Result<Ordering> {
     for (a, b) in a.items()?.iter().zip(&b.items()?) {
         let ordering = match (a.is_null(), b.is_null()) {

@@ -112,8 +112,8 @@ pub fn key_form(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
     }
 }
 
-/// Whether values of this type are compared by the byte strings that [`key::sortable`] encodes them to. Those bytes are
-/// then their [`key_form`].
+/// Whether values of this type must be encoded with [`key::sortable`] to be compared. If so, [`key_form`] returns those
+/// encoded bytes.
 pub fn is_compared_by_key(data_type: &DataType) -> bool {
     use DataType::{Array, Jsonb, Numeric, Record};
     matches!(data_type, Array(_) | Record(_) | Jsonb | Numeric(None)) || data_type.has_normal_form()
@@ -273,7 +273,7 @@ pub fn require_equality(types: impl IntoIterator<Item = DataType>) -> Result<()>
     types.try_for_each(|of| require_comparison(of, "an equality operator"))
 }
 
-/// Fails with 42883 if the type has no comparison operators. `what` names the one that is needed.
+/// Fails with 42883 if the type has no comparison operators. `what` names the required operator, for the error message.
 pub fn require_comparison(data_type: DataType, what: &str) -> Result<()> {
     if has_equality(data_type) {
         return Ok(());
@@ -305,7 +305,7 @@ impl CompareOp {
         }
     }
 
-    /// The operator with its operands exchanged.
+    /// Returns the operator that gives the same result when the operands are swapped, such as `>` for `<`.
     pub fn flipped(self) -> CompareOp {
         match self {
             CompareOp::Lt => CompareOp::Gt,

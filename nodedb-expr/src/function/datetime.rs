@@ -157,7 +157,7 @@ fn iso_week(days: i64) -> (i64, i64) {
     (year, (days - iso_year_start(year)) / 7 + 1)
 }
 
-/// Whether a timestamp has a field of this name.
+/// Whether `unit` names a field of a timestamp, such as `year`.
 pub(super) fn is_unit(unit: &str) -> bool {
     extract_timestamp(unit, 0, WITH).is_ok()
 }
@@ -361,10 +361,10 @@ fn truncate_all(arguments: &[Evaluated], rows: usize, returns: &DataType) -> Res
 }
 
 /// Truncates each timestamp of an array to the start of a unit, such as a day. `arguments` are the units, the timestamps
-/// and an optional text argument.
+/// and an optional time zone name.
 ///
-/// `cut` receives that text and returns the function that truncates. It is called only once if the unit and the text are
-/// the same for all rows.
+/// `cut` receives the zone name and returns the function that truncates. If the unit and the zone are the same for all
+/// rows, `cut` is called only once.
 pub(super) fn truncate_by<C: Fn(&str, i64) -> Result<i64>>(
     arguments: &[Evaluated],
     rows: usize,

@@ -33,8 +33,8 @@ pub const SCALAR: &str = "json_scalar";
 /// The name of the function that sets a field of a JSON object. [`UNSET`] removes a field.
 pub const SET: &str = "field_set";
 pub const UNSET: &str = "field_unset";
-/// The name of the function that removes the named fields from a JSON object. The related function [`CHECKED`] fails if the
-/// object has any of them.
+/// The name of the function that removes the named fields from a JSON object. The function [`CHECKED`] instead fails if the
+/// object has any of these fields.
 pub const REST: &str = "document_rest";
 pub const CHECKED: &str = "document_checked";
 
@@ -369,8 +369,8 @@ fn checked(values: &[Value]) -> Result<Value> {
     }
 }
 
-/// Lists the fields of a document, each with its path and the kind of its value. For an array, it lists the kinds of the
-/// elements.
+/// Lists the fields of a JSON document at every depth, each with its path and its JSON type. The fields of objects inside
+/// an array are listed under the array's path followed by `[]`.
 pub(super) fn fields(values: &[Value]) -> Result<Vec<(String, &'static str)>> {
     arguments!(values, Value::Jsonb(document) => {
         let mut found = Vec::new();

@@ -9,8 +9,8 @@ use super::{
     Argument, Function, INT4, JSONB, TEXT, TEXT_TYPE, TEXTS, arguments, equality_key, row,
 };
 
-/// Converts a JSON document to a `jsonb` value without checking its nesting depth. If the document may be nested deeper
-/// than the function argument that it came from, use `jsonb_from_written` instead.
+/// Converts a JSON document to a `jsonb` value without checking its nesting depth. If the calling function may have
+/// deepened the nesting of its input, use `jsonb_from_written` instead.
 pub(super) fn json(j: &Json) -> Value {
     let mut out = String::new();
     j.write(&mut out);

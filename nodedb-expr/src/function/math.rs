@@ -46,7 +46,8 @@ fn whole_numeric(types: &[DataType]) -> DataType {
     rounded_type(same_numeric(types), 0)
 }
 
-/// The type of a numeric that is rounded to a scale. Rounding may add a digit before the point.
+/// Returns the result type of rounding a numeric of the type `of` to `scale` digits. It has one more digit before the
+/// point, because rounding up may need it.
 pub fn rounded_type(of: DataType, scale: u8) -> DataType {
     digits(of).map_or(NUMERIC_TYPE, |(all, own)| sized(all - own + 1, scale))
 }
@@ -67,7 +68,8 @@ fn scale(n: &Numeric) -> Result<Value> {
     Ok(n.is_finite().then(|| n.scale()).into())
 }
 
-/// Fails with 2201F if the power is not a real number.
+/// Fails with 2201F if `base` raised to `exponent` is undefined or not a real number. `is_whole` says whether the exponent
+/// is an integer.
 pub(super) fn check_power(base: f64, exponent: f64, is_whole: bool) -> Result<()> {
     if base == 0.0 && exponent < 0.0 {
         return Err(no_power("zero raised to a negative power is undefined"));
@@ -202,7 +204,7 @@ fn factorial(n: i64) -> Result<Value> {
     Numeric::from_big(&product, 0).map(Value::Numeric)
 }
 
-/// SplitMix64: a well mixed number from a counter (Steele, Lea, Flood 2014).
+/// Scrambles a counter into a pseudorandom number with SplitMix64 (Steele, Lea, Flood 2014).
 pub(super) fn mixed(counter: u64) -> u64 {
     let mut z = counter
         .wrapping_mul(0x9E37_79B9_7F4A_7C15)

@@ -115,7 +115,7 @@ pub enum Returns {
     Is(DataType),
     /// The result has the common type of the [`Argument::Same`] arguments.
     Same,
-    /// Computed from the argument types.
+    /// The result type is computed from the argument types by this function.
     Of(fn(&[DataType]) -> DataType),
 }
 
@@ -133,7 +133,7 @@ pub enum Kernel {
     Typed(fn(&[Value], &DataType) -> Result<Value>),
     Array(ArrayKernel),
     Stable(fn(&[Value], &Environment) -> Result<Value>),
-    /// Computes a volatile value from a number that is different for every row.
+    /// A volatile function that derives its value from a number, which is different for every row.
     Volatile(fn(u64) -> Value),
     /// A function that is called anew for each row but has no side effects, such as one that reads the clock or draws
     /// random bytes.
@@ -399,7 +399,7 @@ static BY_NAME: LazyLock<HashMap<&'static str, Vec<&'static Function>>> = LazyLo
     by_name
 });
 
-/// The overloads of a name.
+/// Returns all built-in overloads of the function or operator `name`.
 pub fn overloads(name: &str) -> &'static [&'static Function] {
     BY_NAME.get(name).map_or(&[], |v| v.as_slice())
 }

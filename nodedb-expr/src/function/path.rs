@@ -4,7 +4,8 @@ use nodedb_types::{DataType, Result, Value, key};
 
 use super::{Argument, Function, row, wrong_arguments};
 
-/// The function that returns bytes which identify a vertex or an edge in its graph. Its arguments are `(table, key…)`.
+/// The function that returns a byte string which identifies a vertex or an edge within its graph. Its arguments are
+/// `(table, key…)`.
 pub static ELEMENT_ID: Function = row(
     "element_id",
     &[Argument::Any],

@@ -12,8 +12,9 @@ use super::record::internal;
 use super::record::named_style;
 use super::{Argument, Function, wrong_arguments};
 
-/// The function behind `json_populate_record` and its relatives. It takes a row, a `json` document, the session's style and
-/// the name of the SQL function. It returns a row, or an array of rows if that is its result type.
+/// The function behind `json_populate_record` and related functions. It takes a row, a `json` document, the session's style
+/// (time zone and text formats) and the name of the SQL function. It returns a row or an array of rows, depending on the
+/// call's result type.
 pub static POPULATE: Function = internal("populate", &[Argument::Any], populate)
     .variadic()
     .sees_null();

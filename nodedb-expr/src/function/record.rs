@@ -89,8 +89,8 @@ pub static READ_IN_STYLE: Function = internal("session_row", &[TEXT, TEXT], |val
     })
 });
 
-/// The function that formats parts of a value as text, using a session's time zone and text formats. It changes only the
-/// parts whose output depends on these settings. If its last argument is true, it formats them as in JSON.
+/// The function that converts to text those parts of a value whose output depends on the session's time zone and text
+/// formats. Other parts stay unchanged. If its last argument is true, it uses the text forms of JSON.
 pub static SHOWN_IN_STYLE: Function = internal(
     "session_fields",
     &[Argument::Any, TEXT, BOOL],
@@ -181,8 +181,8 @@ pub(super) fn named_style(name: &str) -> Result<Style> {
     Style::named(name).ok_or_else(|| Failure::internal(format!("unknown style {name}")))
 }
 
-/// Returns the result type of [`SHOWN_IN_STYLE`] for a value of the type `of`. In JSON, floats stay numbers, and dates keep
-/// their ISO form.
+/// Returns the result type of [`SHOWN_IN_STYLE`] for a value of the type `of`. With `is_json`, floats and dates are not
+/// converted to text: floats stay numbers, and dates keep their ISO form.
 pub fn type_in_style(of: DataType, style: &Style, is_json: bool) -> DataType {
     let stays = matches!(
         of.element_or_self().unrounded(),

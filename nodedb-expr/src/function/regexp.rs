@@ -76,7 +76,8 @@ fn text_of(text: &str, found: Option<Range<usize>>) -> Value {
     found.map_or(Value::Null, |found| Value::Text(text[found].to_owned()))
 }
 
-/// The first match, or its first group when the pattern has one.
+/// Returns the text of the first match of `pattern`. If the pattern has capture groups, returns the text of the first group
+/// instead.
 pub(super) fn first_match(text: &str, pattern: &str) -> Result<Value> {
     let groups = with(pattern, "", |r| r.first(text))?.unwrap_or_default();
     let found = groups.get(1).or(groups.first());

@@ -48,8 +48,8 @@ pub static FUSED_KEYS: Function = row(
 .variadic()
 .sees_null();
 
-/// The function that returns the position of the last row of a result page: `limit + offset`, but no less than `least`. Its
-/// arguments are `(limit, offset, least)`. It returns NULL if there is no limit.
+/// The function that returns the position of the last row of a result page. Its arguments are `(limit, offset, least)`. It
+/// returns the greater of `limit + offset` and `least`, or NULL if there is no limit.
 pub static PAGE_END: Function = row(
     "page_end",
     &[INT8, INT8, INT8],
@@ -59,8 +59,8 @@ pub static PAGE_END: Function = row(
 )
 .sees_null();
 
-/// The function that returns the error message of an uncorrelated subquery, or NULL if the subquery succeeds. If the
-/// subquery fails, the executor replaces the call with the message.
+/// The function that returns the error message of an uncorrelated subquery, or NULL if the subquery succeeds. Its kernel
+/// always returns NULL; on a failure, the executor replaces the call with the message.
 pub static ERROR_OF: Function = row(
     "error_of",
     &[Argument::Any],
@@ -70,7 +70,8 @@ pub static ERROR_OF: Function = row(
 )
 .sees_null();
 
-/// The values that a facet counts for a row: the distinct elements of a JSON array, or else the value itself.
+/// The set-returning function that gives the values which a facet counts for a row. For a JSON array it returns the
+/// distinct elements, and for anything else the value itself.
 pub static FACET_VALUES: SetFunction = SetFunction {
     name: "facet_values",
     arguments: &[DataType::Jsonb],

@@ -19,7 +19,7 @@ pub struct SetFunction {
     pub name: &'static str,
     pub arguments: &'static [DataType],
     pub returns: DataType,
-    /// Whether a NULL argument gives no rows, without a call of the kernel.
+    /// Whether the function returns no rows if any argument is NULL. Its kernel is then not called.
     pub is_strict: bool,
     pub kernel: fn(&[Value]) -> Result<Vec<Value>>,
 }
@@ -181,8 +181,8 @@ const DUMP_SHAPE: &str = "st_dump.geom";
 
 pub type Columns = &'static [(&'static str, &'static str)];
 
-/// Looks up a set-returning function that has several result columns. For each column, it returns the column's name and the
-/// single-column function that produces it. These functions all return the same number of rows.
+/// Looks up a set-returning function that has several result columns. Each column is computed by a function of its own, and
+/// all of these return the same number of rows. Returns the name of each column with the name of its function.
 pub fn record(name: &str) -> Option<Columns> {
     match name {
         "jsonb_each" => Some(&[("key", EACH_KEY), ("value", EACH_VALUE)]),
@@ -227,8 +227,8 @@ pub(super) const fn set(
     }
 }
 
-/// Iterates over the names and argument types of all set-returning functions. If an entry produces one column of a
-/// multi-column function, its name starts with that function's name and a dot.
+/// Iterates over the names and argument types of all set-returning functions. An entry that computes one column of a
+/// multi-column function has a name of the form `function.column`.
 pub fn set_functions() -> impl Iterator<Item = (&'static str, &'static [DataType])> {
     all().map(|f| (f.name, f.arguments))
 }

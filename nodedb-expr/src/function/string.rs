@@ -19,7 +19,7 @@ pub(super) fn shown(value: &Value) -> String {
     out
 }
 
-/// Returns a value as a cast to text would. This differs from its output form: a bool becomes `true` or `false`.
+/// Converts a value to text as a cast does. Unlike in the output format, a Boolean becomes `true` or `false`.
 pub(super) fn as_text(value: &Value) -> String {
     match value {
         Value::Text(s) => s.clone(),

@@ -92,9 +92,10 @@ fn is_separator(c: char) -> bool {
     c.is_ascii_whitespace() || c.is_ascii_punctuation()
 }
 
-/// Consumes literal text at the start of a date or number template: a whole quoted string, or else one character. Calls
-/// `push` for each character, and returns the rest of the template. Inside quotes, a backslash escapes any character.
-/// Outside of them, it escapes only a quote.
+/// Consumes the literal text at the start of a date or number template, and returns the rest of the template. The literal
+/// is a whole quoted string, or else one character. `push` is called for each of its characters.
+///
+/// Inside quotes, a backslash escapes any character. Outside quotes, it escapes only a quote.
 pub(super) fn literal<'t>(template: &'t str, mut push: impl FnMut(&'t str)) -> &'t str {
     let mut take = |text: &'t str| {
         let (first, rest) = text.split_at(text.chars().next().map_or(0, char::len_utf8));

@@ -319,8 +319,8 @@ fn without_accents(values: &[Value]) -> Result<Value> {
     }
 }
 
-/// Declares a function overload that depends on a session setting. It is only a signature: the binder calls the overload
-/// that takes the setting as an argument.
+/// Declares a function overload that depends on a session setting. It has no implementation: the binder replaces it with
+/// the overload that takes the setting as an argument.
 pub(super) const fn with_setting(
     name: &'static str,
     arguments: &'static [Argument],

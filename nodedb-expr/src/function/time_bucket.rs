@@ -105,7 +105,7 @@ impl Width {
     }
 
     /// Returns the start of the time bucket that contains the instant `at`. Buckets follow the local time of `zone`. If a
-    /// clock change makes the start occur twice, the result is never the occurrence after `at`.
+    /// clock change makes the bucket's start time ambiguous, the result is never later than `at`.
     pub(crate) fn start_in(self, zone: &TimeZone, at: i64, origin: Option<i64>) -> Result<i64> {
         let origin = origin.map(|origin| zone.local(origin)).transpose()?;
         let local = zone.local(at)?;
@@ -335,8 +335,8 @@ fn filled(values: &[Value]) -> Result<Vec<Value>> {
     Ok(buckets)
 }
 
-/// The set-returning function that `time_bucket_gapfill` calls for each row to add the missing buckets. It takes its types
-/// from the call.
+/// The set-returning function that `time_bucket_gapfill` calls for each row to add the missing buckets. Its argument and
+/// result types are determined by each call.
 pub static FILLED: SetFunction = SetFunction {
     is_strict: true,
     name: "time_bucket_gapfill",

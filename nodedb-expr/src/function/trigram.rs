@@ -124,9 +124,10 @@ pub(super) static FUNCTIONS: &[Function] = &[
     stable("show_limit", &[], F4, |_, e| Ok(Value::Float4(e.session.text.thresholds[0] as f32)), "`pg_trgm.similarity_threshold`"),
 ];
 
-/// The operators of `pg_trgm`. The binder chooses them specially, and passes the session's similarity threshold to the
-/// Boolean ones. They are not ordinary overloads, because literals and document fields next to `%` and `<->` would then
-/// resolve to text.
+/// The operators of `pg_trgm`. The binder resolves them separately, and passes the session's similarity threshold to those
+/// that return a Boolean.
+///
+/// As ordinary overloads, they would make untyped literals and document fields resolve to text when used with `%` or `<->`.
 #[rustfmt::skip]
 pub static OPERATORS: &[Function] = &[
     row("%", &[TEXT, TEXT, FLOAT8], B, |v| Whole.reaches(v, false), "`similarity` reaches the session's threshold"),

@@ -17,8 +17,8 @@ pub static ENUM_LAST: Function =
 
 pub static ENUM_RANGE: Function = internal("enum_range", ANY, range).variadic().sees_null();
 
-/// The internal function that enforces a domain's constraints: it returns its first argument, or fails. The other arguments
-/// are the domain's name, whether it is NOT NULL, and then the result and the name of each constraint.
+/// The internal function that enforces a domain's constraints. It returns its first argument, or fails if a constraint is
+/// violated. The other arguments are the domain's name, its NOT NULL flag, and a result and a name for each constraint.
 pub static DOMAIN_CHECK: Function = internal("domain_check", ANY, check).variadic().sees_null();
 
 fn enum_of(data_type: &DataType) -> Result<Enum> {

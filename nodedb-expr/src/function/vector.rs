@@ -186,7 +186,7 @@ fn element_wise(values: &[Value], operation: Arithmetic, may_vanish: bool) -> Re
     computed_halfvec(&result)
 }
 
-/// The result of arithmetic as a `halfvec`. Fails with 22003 if it is out of range.
+/// Converts the result of vector arithmetic to a `halfvec`. Fails with 22003 if an element is out of range.
 pub fn computed_halfvec(elements: &[f32]) -> Result<Value> {
     match elements.iter().any(|x| halfvec::rounded(*x).is_infinite()) {
         true => Err(vector::out_of_range("overflow")),

@@ -22,7 +22,8 @@ const MOMENTS_TYPE: DataType = DataType::Array(Element::TimestampTz);
 const MOMENTS: Argument = Argument::Is(MOMENTS_TYPE);
 
 /// Returns the name of the variant of `function` that uses the session's time zone instead of UTC, if there is one. The
-/// variant takes the zone's name as an extra last argument. A timestamp argument must come before an interval.
+/// variant takes the zone's name as an extra last argument. If it takes a timestamp and an interval, the timestamp must
+/// come first.
 pub fn counterpart(function: &Function) -> Option<&'static str> {
     if !function.arguments.contains(&TIMESTAMPTZ) {
         return None;
@@ -282,8 +283,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     ),
 ];
 
-/// Returns the name of the helper function that renders the `timestamptz` arguments of `function` in the session's time
-/// zone. Only functions that accept any type and return text or JSON need one. `None` for all others.
+/// Returns the name of the helper function that formats the `timestamptz` arguments of `function` in the session's time
+/// zone. Returns `None` unless `function` accepts any type and returns text or JSON.
 pub fn shown_for(function: &Function) -> Option<&'static str> {
     use super::Returns::Is;
     let is_any = |a: &Argument| matches!(a, Argument::Any | Argument::Array);

@@ -109,8 +109,8 @@ pub(super) fn routines() -> impl Iterator<Item = &'static Arc<Routine>> {
     ROUTINES.iter()
 }
 
-/// Whether `name` is a built-in event function without arguments. Such a function can be queried like a view of
-/// `pg_catalog`.
+/// Whether `name` is a built-in function of the event plane (streams, topics, schedules and the like) that takes no
+/// arguments. Such a function can be queried like a view of `pg_catalog`.
 pub fn is_listing(name: &str) -> bool {
     FUNCTIONS
         .iter()
@@ -118,7 +118,7 @@ pub fn is_listing(name: &str) -> bool {
 }
 
 impl Routine {
-    /// Whether the routine streams its rows in pieces. See [`super::Routines::open`].
+    /// Whether the routine returns its rows incrementally, in chunks. See [`super::Routines::open`].
     pub fn is_streaming(&self) -> bool {
         matches!(
             self.language,

@@ -42,7 +42,8 @@ pub struct Routine {
     pub form: Form,
     /// The parameters in declared order, followed by the columns of `RETURNS TABLE`.
     pub parameters: Vec<Parameter>,
-    /// The return type. If the routine has one output parameter, this is its type. With several it is `record`.
+    /// The return type. If the routine has one output parameter, this is that parameter's type. If it has several, this is
+    /// `record`.
     pub returns: Declared,
     pub returns_set: bool,
     pub attributes: Attributes,
@@ -76,8 +77,8 @@ impl Language {
     }
 }
 
-/// The syntax in which a routine's body was written. An unquoted body is stored with resolved names, and with `RETURN`
-/// turned into `SELECT`.
+/// The syntax in which a routine's body was written: a quoted string, `RETURN` or `BEGIN ATOMIC`. The two unquoted forms
+/// are stored with resolved names, and with `RETURN` turned into `SELECT`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Form {
     Quoted,
@@ -182,7 +183,7 @@ pub struct Attributes {
     pub volatility: Volatility,
     pub is_strict: bool,
     pub is_security_definer: bool,
-    /// Settings and the values that they have during a call.
+    /// The routine's `SET` options: each setting's name, and the value that it has while the routine runs.
     pub settings: Vec<(String, String)>,
     /// Whether the routine is declared `LEAKPROOF`. Like `parallel`, `cost` and `rows`, this is a hint for PostgreSQL's
     /// planner, and is only stored.
@@ -334,7 +335,8 @@ pub struct Callee {
     pub routine: Arc<Routine>,
     /// The type of each of [`Routine::parameters`].
     pub parameters: Vec<DataType>,
-    /// The type of the result, or of one row of a set. For a procedure, the row of its output parameters.
+    /// The type of the result. For a set-returning function it is the type of one row, and for a procedure the row type of
+    /// its output parameters.
     pub returns: DataType,
     /// The fields that a result must have. Empty for a scalar, and for a record of unknown shape.
     pub columns: Vec<(String, DataType)>,
@@ -384,7 +386,8 @@ pub type Pieces = futures::stream::BoxStream<'static, Result<Vec<Value>>>;
 
 /// Runs routines for one statement. The session implements it.
 pub trait Routines: Send + Sync {
-    /// Calls a function once for each list of arguments, in order. Returns the results, or the rows of all sets.
+    /// Calls a function once for each list of arguments, in order. Returns one result per call or, for a set-returning
+    /// function, the rows of all calls.
     fn call(
         &self,
         callee: &Arc<Callee>,

@@ -26,7 +26,7 @@ impl fmt::Display for Declared {
 }
 
 impl Routine {
-    /// The list of parameters, without the columns of `RETURNS TABLE`.
+    /// Returns the routine's parameter list as SQL text, without the columns of `RETURNS TABLE`.
     pub fn arguments_text(&self, with_defaults: bool, is_qualified: bool) -> String {
         let one = |parameter: &Parameter| {
             let mode = match parameter.mode {

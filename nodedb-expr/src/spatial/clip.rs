@@ -112,7 +112,7 @@ fn check_size(edges: &Prepared) -> Result<()> {
     Ok(())
 }
 
-/// The rings of polygons, each with the interior on its left.
+/// Returns the rings of the polygons, each oriented so that the polygon's interior is on its left.
 pub(super) fn oriented(polygons: &[Polygon]) -> Vec<LineString> {
     let mut rings = Vec::new();
     for polygon in polygons {
@@ -129,7 +129,8 @@ pub(super) fn oriented(polygons: &[Polygon]) -> Vec<LineString> {
     rings
 }
 
-/// Overlays two sets of closed rings. Outer rings of the result run clockwise, as those of PostGIS.
+/// Computes a polygon overlay, such as a union or an intersection, of two sets of closed rings. The outer rings of the
+/// result run clockwise, as in PostGIS.
 pub(super) fn overlay(
     subject: Vec<LineString>,
     other: Vec<LineString>,

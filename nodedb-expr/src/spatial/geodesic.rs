@@ -75,7 +75,8 @@ impl Earth {
         all.fold(0.0, |sum, ring| sum + self.path_length(ring))
     }
 
-    /// Returns the centroid of a geography: the weighted mean of the direction vectors of its highest-dimensional parts.
+    /// Returns the centroid of a geography. Only the parts of the highest dimension count. The result is their weighted
+    /// mean, computed on vectors from the earth's centre.
     pub(crate) fn centroid(self, geography: &Geometry) -> Result<Geometry> {
         let parts = Parts::of(geography.shape());
         let mean = |points: &[Coord]| {

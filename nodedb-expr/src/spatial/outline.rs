@@ -78,7 +78,8 @@ fn thinned(points: &[Coord], tolerance: f64, least: usize) -> Vec<Coord> {
     kept
 }
 
-/// Computes `ST_Simplify`. Returns `None` if the shape collapses to nothing, unless `keeps_collapsed` is set.
+/// Computes `ST_Simplify`. If the shape collapses to nothing, returns `None`. Set `keeps_collapsed` to keep a minimal shape
+/// instead.
 pub(crate) fn simplified(shape: Shape, tolerance: f64, keeps_collapsed: bool) -> Option<Shape> {
     match shape {
         _ if is_empty(&shape) => Some(shape),

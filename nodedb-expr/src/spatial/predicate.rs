@@ -55,7 +55,8 @@ impl Predicate {
         self.question != Question::Boxes
     }
 
-    /// Whether the predicate is always false for shapes whose [`Predicate::boxes`] do not intersect.
+    /// Whether the spatial predicate can be true only if the bounding boxes of its two shapes ([`Predicate::boxes`])
+    /// intersect.
     pub fn is_local(self) -> bool {
         self.question != Question::Relation(Relation::Disjoint)
             && !(self.is_geodetic && self.question == Question::Boxes)

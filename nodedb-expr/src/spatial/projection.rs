@@ -78,7 +78,7 @@ pub fn tile(zoom: i32, x: i32, y: i32) -> Result<Bounds> {
     ])
 }
 
-/// The azimuthal equidistant projection around some geographies. Distances from its centre are exact.
+/// An azimuthal equidistant map projection that is centred on a group of geographies. Distances from its centre are exact.
 pub(crate) struct Local {
     centre: Coord,
 }

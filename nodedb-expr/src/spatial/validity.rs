@@ -11,7 +11,8 @@ pub(crate) type Defect = (&'static str, Coord);
 
 const SELF_INTERSECTION: &str = "Self-intersection";
 
-/// The first defect of a shape. The members of a collection are judged one by one.
+/// Returns the first reason why a shape is invalid, or `None` if it is valid. The members of a geometry collection are
+/// checked separately.
 pub(crate) fn defect(shape: &Shape) -> Result<Option<Defect>> {
     let of_rings = |polygon: &Polygon| rings(polygon).find_map(|ring| too_few(ring, 4));
     let short = match shape {

@@ -33,8 +33,8 @@ pub fn document<T: AsRef<str>>(
     tsvector::from_lexemes(lexemes.into_iter().collect())
 }
 
-/// Converts the text of a query term into its lexemes. They form a phrase if `is_phrase`, and are otherwise joined by `&`.
-/// Each lexeme gets the term's weights.
+/// Converts the text of a `tsquery` term into lexemes. If `is_phrase` is set, the lexemes form a phrase; otherwise they are
+/// joined by `&`. Each lexeme gets the term's weights.
 pub(crate) fn words(
     configuration: Dictionary,
     written: &Term,
@@ -94,7 +94,8 @@ fn reduce(configuration: Dictionary, node: &Node) -> Result<Reduced> {
     Ok((Node::join(operator, left, right)?, dropped))
 }
 
-/// Reads the input of a search box: words, phrases in quotes, `or`, and `-` for "not". It has no syntax errors.
+/// Parses web search syntax into a `tsquery`: words, phrases in quotes, `or`, and `-` for "not". No input causes a syntax
+/// error.
 pub(crate) fn parse_web(text: &str) -> Result<Option<Node>> {
     let is_ignored = |c: char| c.is_whitespace() || "!&|()<".contains(c);
     let (mut any, mut all, mut rest) = (None, None, text.trim_start_matches(is_ignored));

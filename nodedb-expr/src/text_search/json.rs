@@ -48,8 +48,8 @@ fn unquoted(part: &str) -> Cow<'_, str> {
     }
 }
 
-/// Returns the texts of the JSON parts that `filter` selects. The filter is the name of a kind of part, such as `"string"`
-/// or `"key"`, or an array of these names. Any other filter fails with 22023.
+/// Returns the texts to search in a JSON document. `filter` is JSON that selects which kinds of values to include: one
+/// name, such as `"string"` or `"key"`, or an array of names. Any other filter fails with 22023.
 pub(crate) fn texts<'a>(
     document: &'a str,
     filter: &str,

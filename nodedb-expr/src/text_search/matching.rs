@@ -155,7 +155,8 @@ impl<'q> Hits<'q> {
         }
     }
 
-    /// Records that `term` matches `item` at `position`. Items must be added in ascending order.
+    /// Records that a query term matches the document item with the index `item`, at the word position `position`. Items
+    /// must be added in ascending order.
     pub(super) fn add(&mut self, term: &'q Term, item: usize, position: usize) {
         self.of_terms
             .entry(term)

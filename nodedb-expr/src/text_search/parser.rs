@@ -70,8 +70,8 @@ fn by_characters(word: &str, [ascii, letters, digits]: [Kind; 3]) -> Kind {
     }
 }
 
-/// Splits a text into tokens. A URL or a hyphenated word is returned whole and then in parts. Apart from these whole
-/// tokens, the tokens concatenate to the text.
+/// Splits a text into tokens for text search. A URL or a hyphenated word is returned twice: first whole, and then in parts.
+/// Everything else in the text appears in exactly one token.
 pub(crate) fn tokens(text: &str) -> Tokens<'_> {
     Tokens {
         text,

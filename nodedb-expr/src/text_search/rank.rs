@@ -8,7 +8,7 @@ use nodedb_types::datatype::table::tsvector::{Document, Lexeme, Position};
 
 use super::matching::{Hits, matched};
 
-/// The ranking factors of the lexeme weights D, C, B and A, in this order.
+/// The factors by which ranking multiplies matches with the weight labels D, C, B and A, in this order.
 pub(crate) type Weights = [f32; 4];
 pub(crate) const DEFAULT_WEIGHTS: Weights = [0.1, 0.2, 0.4, 1.0];
 
@@ -157,8 +157,8 @@ impl<'a> Ranker<'a> {
         all
     }
 
-    /// `ts_rank_cd`: the cover density of Clarke, Cormack and Tudhope, "Relevance Ranking for One to Three Term
-    /// Queries" (1999). A cover is a shortest run of occurrences that satisfies the query.
+    /// Computes `ts_rank_cd`, which ranks by cover density (Clarke, Cormack and Tudhope, "Relevance Ranking for One to
+    /// Three Term Queries", 1999). A cover is a minimal span of the document that satisfies the query.
     pub(crate) fn cover_density(&self, query: &Node) -> f32 {
         let mut found: BTreeMap<(Position, usize), Vec<&Term>> = BTreeMap::new();
         for term in query.terms() {

@@ -144,12 +144,15 @@ pub extern "C" fn ndb_vector(elements: *const f32, length: usize) -> ndb_value {
 }
 
 // C: /* ---- Connections ---- */
-/// Connects to a server, if `location` is a URL such as ndb://user:password@host:6433/database. Otherwise it is the path
-/// of a data directory, which is made if needed. Its node runs in this process and opens no port. All connections of the
-/// process to that directory share the node. While another process has it open, the call fails with 55006.
+/// Opens a connection. If `location` is a URL such as ndb://user:password@host:6433/database, it connects to that server.
 ///
-/// `options` is NULL, or strings "name=value" followed by NULL. They are for a data directory only: database, and the
-/// settings shards, cores, io, memory, temp_file_limit, checkpoint_log, backup_log, outbound_allow and consumer_runners.
+/// Otherwise `location` is the path of a data directory, which is created if needed. The node then runs in this process and
+/// opens no port, and all of the process's connections to that directory share it. The call fails with 55006 while another
+/// process has the directory open.
+///
+/// `options` is NULL or a NULL-terminated array of "name=value" strings. Options apply only to a data directory. The names
+/// are database, shards, cores, io, memory, temp_file_limit, checkpoint_log, backup_log, outbound_allow and
+/// consumer_runners.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_connect(
     location: Text,
@@ -162,7 +165,8 @@ pub extern "C" fn ndb_connect(
     })
 }
 
-/// Opens another session with the user, the database and the expected schema of `first`.
+/// Opens another session with the same user and database as `first`. It also inherits the schema that was declared with
+/// ndb_expect_schema.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_connect_again(
     first: ConnectionHandle,
@@ -172,8 +176,8 @@ pub extern "C" fn ndb_connect_again(
     connect(&connection, &error, || first.get()?.open_again())
 }
 
-/// Ends the session, and rolls its transaction back. Its results that have not ended fail with 08003, and must still be
-/// freed. The last connection to a data directory stops the node. NULL and a closed connection are allowed.
+/// Ends the session and rolls back its transaction. Unfinished results fail with 08003, and must still be freed. Closing
+/// the last connection to a data directory stops the node. `connection` may be NULL or already closed.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_close(connection: ConnectionHandle, error: ErrorOut) -> c_int {
     status(&error, || {
@@ -183,8 +187,8 @@ pub extern "C" fn ndb_close(connection: ConnectionHandle, error: ErrorOut) -> c_
     })
 }
 
-/// Asks to stop the connection's current request, which then fails with 57014 unless it ends first. It does not wait.
-/// Any thread may call it, but no signal handler.
+/// Asks to cancel the connection's current request, and returns without waiting. The request fails with 57014 unless it
+/// ends first. This function may be called from any thread, but not from a signal handler.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_cancel(connection: ConnectionHandle) {
     // A closed connection has nothing to cancel.
@@ -192,8 +196,9 @@ pub extern "C" fn ndb_cancel(connection: ConnectionHandle) {
 }
 
 /// Creates a non-blocking file descriptor for event loops. It becomes readable when a result of the connection makes
-/// progress: discard its bytes, and call ndb_result_wait with a timeout of 0. Each connection provides only one descriptor,
-/// which the caller closes.
+/// progress. When that happens, read and discard its bytes, and call ndb_result_wait with a timeout of 0.
+///
+/// Each connection provides only one descriptor, and the caller must close it.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_descriptor(
     connection: ConnectionHandle,
@@ -304,7 +309,7 @@ pub extern "C" fn ndb_put(
     })
 }
 
-/// Deletes rows by their primary key, all or none. ndb_result_count tells how many there were.
+/// Atomically deletes rows by primary key. ndb_result_count returns the number of deleted rows.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_delete(
     connection: ConnectionHandle,
@@ -378,8 +383,9 @@ pub extern "C" fn ndb_ping(
     send(&connection, &result, &error, || Ok(Request::Ping))
 }
 
-/// Declares the schema that the client expects, as written by ndb generate. Fails with 55N02, which names the column, if
-/// the database does not match it. If a later schema change breaks the match, requests fail in the same way.
+/// Declares the database schema that the client expects, in the form that `ndb generate` writes. If the database does not
+/// match, fails with 55N02 and names the column that differs. If a later schema change breaks the match, requests fail with
+/// the same error.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_expect_schema(
     connection: ConnectionHandle,
@@ -397,8 +403,8 @@ pub extern "C" fn ndb_expect_schema(
 // C:  *
 // C:  * One thread at a time reads a result. The functions that read rows wait for them, and each row is read once.
 // C:  */
-/// Waits for NDB_UNTIL_ROWS or NDB_UNTIL_END, without a limit if `timeout_ms` is negative. Returns NDB_OK, NDB_TIMEOUT, or
-/// NDB_ERROR if the request has failed.
+/// Waits for rows (NDB_UNTIL_ROWS) or for the end of the request (NDB_UNTIL_END). A negative `timeout_ms` means no timeout.
+/// Returns NDB_OK, NDB_TIMEOUT, or NDB_ERROR if the request has failed.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_result_wait(
     result: ResultHandle,
@@ -427,8 +433,8 @@ pub extern "C" fn ndb_result_next(result: ResultHandle, error: ErrorOut) -> c_in
     })
 }
 
-/// A value of the current row in PostgreSQL's text form, valid until the next row is read. Columns count from 0. Returns
-/// NULL for SQL's NULL, and if there is no such value.
+/// Returns a value of the current row in PostgreSQL's text form. Columns count from 0. The string is valid until the next
+/// row is read. Returns NULL if the value is SQL NULL or does not exist.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_result_text(result: ResultHandle, column: usize) -> *const c_char {
     about(&result, |reader| reader.cell(column)).unwrap_or(null())
@@ -452,8 +458,10 @@ pub extern "C" fn ndb_result_json(
     })
 }
 
-/// Waits for the columns, and gives the remaining rows as an Arrow stream. Types that Arrow lacks are text, and each
-/// field's metadata has its SQL type. The caller releases the stream, which stays valid after ndb_result_free.
+/// Waits until the result's columns are known, and returns the remaining rows as an Arrow stream. Types that Arrow lacks
+/// are returned as text, and each field's metadata names its SQL type.
+///
+/// The caller must release the stream. It stays valid after ndb_result_free.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_result_arrow(
     result: ResultHandle,
@@ -511,8 +519,8 @@ pub extern "C" fn ndb_result_cancel(result: ResultHandle) {
     let _ = guarded(|| result.get().map(|reader| reader.answer.cancel()));
 }
 
-/// Frees a result, and cancels its request if that is still running. So wait for a write to end before you free its result.
-/// NULL is allowed.
+/// Frees a result, and cancels its request if it is still running. To avoid cancelling a write, wait for it to end before
+/// you free its result. `result` may be NULL.
 #[unsafe(no_mangle)]
 pub extern "C" fn ndb_result_free(result: ResultHandle) {
     // There is nobody to tell of a failure.

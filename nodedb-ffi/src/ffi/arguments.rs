@@ -20,7 +20,7 @@ use crate::{closed, invalid, panicked};
 #[repr(transparent)]
 pub struct Text(*const c_char);
 
-/// An array of strings that ends with NULL.
+/// A NULL-terminated array of C strings.
 #[repr(transparent)]
 pub struct Texts(*const Text);
 
@@ -115,7 +115,7 @@ impl Values {
         unsafe { items(self.0, count) }?.iter().map(value).collect()
     }
 
-    /// Reads `count` values for a native request, in which values take the types of their columns. Doubles are converted to
+    /// Reads `count` values for a native request, which converts each value to its column's type. Doubles are returned as
     /// text, so that an integer column rejects a fraction instead of rounding it.
     pub fn read_untyped(&self, count: usize) -> Result<Vec<Value>> {
         let untyped = |value| match value {
@@ -202,7 +202,8 @@ impl Drop for ndb_error {
     }
 }
 
-/// Runs the body of an exported function, unless the process was forked. A panic becomes XX000.
+/// Runs the body of an exported C function, and turns a panic into an XX000 error. Fails without running the body if the
+/// process was forked while it had open connections.
 pub fn guarded<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     check_not_forked()?;
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|payload| Err(panicked(&*payload)))

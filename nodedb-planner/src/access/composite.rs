@@ -31,9 +31,8 @@ fn calls_of(scan: &Scan, conditions: &[Expr]) -> Vec<Option<Call>> {
     conditions.iter().map(call).collect()
 }
 
-/// Finds the composite index that answers the most `conditions`, using at least two of its columns. Returns the index
-/// source and the positions of the answered conditions. The source treats an unknown (NULL) condition as false, so use it
-/// only where that is correct.
+/// Finds the composite index that can evaluate the most `conditions`, using at least two of its columns. Returns the index
+/// source and the positions of those conditions. Use it only where an unknown (NULL) condition may count as false.
 pub(super) fn together(scan: &Scan, conditions: &[Expr]) -> Result<Option<(Source, Vec<usize>)>> {
     if conditions.len() < 2 || indexes(scan).next().is_none() {
         return Ok(None);

@@ -31,7 +31,8 @@ impl LockPlan {
 }
 
 impl CheckQueries {
-    /// The plan that finds a violation among `rows`. Give its result to [`CheckQueries::verify`].
+    /// Plans the query that searches the written `rows` for a violation of a row policy or view check option. Pass the
+    /// query's result to [`CheckQueries::verify`].
     pub fn plan(&self, kind: Checked, rows: CheckedRows) -> Result<Plan> {
         let mut query = self.query(kind)?.query.clone();
         let table = VirtualRef {

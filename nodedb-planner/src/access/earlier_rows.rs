@@ -20,8 +20,8 @@ const LISTED_ROWS_MAX: u64 = 1000;
 /// Columns of small parts, with all their values.
 struct Known(Vec<(ColumnId, DataType, ArrayRef)>);
 
-/// Puts the rows that earlier parts of the statement returned into the query tree. `parts` holds the rows of each part, by
-/// position.
+/// Inserts the results of the statement's earlier parts, such as writes in `WITH`, into the query tree. `parts` holds the
+/// rows of each part, by position.
 pub(super) fn fill_in(rel: &mut Rel, parts: &[Arc<dyn VirtualTable>]) -> Result<()> {
     let mut small = Vec::new();
     rel.leaves_mut(&mut |leaf| {

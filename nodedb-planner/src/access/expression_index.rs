@@ -61,9 +61,9 @@ impl<'a> IndexedExpressions<'a> {
         }
     }
 
-    /// Rewrites a query condition to read indexed expressions from their hidden columns. Partial indexes are not used if
-    /// the condition is part of a partial index's predicate. The hidden column of such an index is NULL where its predicate
-    /// is false.
+    /// Rewrites a query condition so that it reads indexed expressions from the hidden columns that store them. If `e`
+    /// occurs in the predicate of a partial index, no partial index is used. The reason is that a partial index's hidden
+    /// column is NULL where its predicate is false.
     pub(crate) fn term(&self, e: Expr) -> Expr {
         let mut conditions = self.partial.iter().flat_map(|partial| &partial.condition);
         match conditions.any(|term| term.is_equivalent(&e)) {

@@ -20,8 +20,8 @@ use super::lookup::prefer_covering;
 use super::scan::hints_of;
 use super::{Chain, Sources, chain_of, get_of, is_outside};
 
-/// An aggregation that is pushed down to the cores: the set query that returns partial aggregates, and the columns from
-/// which each aggregate call is finished.
+/// An aggregation that is pushed down to the cores. It holds the set query that returns partial aggregates, and says which
+/// result columns belong to each aggregate call.
 pub struct Grouped {
     /// The id of the table scan whose rows are aggregated.
     pub scan_id: u32,
@@ -30,7 +30,7 @@ pub struct Grouped {
     pub states: Vec<States>,
 }
 
-/// The positions of the partial-aggregate columns from which one aggregate call is computed. Position 0 is the first column
+/// The positions of one aggregate call's partial results in the rows that the cores return. Position 0 is the first column
 /// after the grouping keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct States {

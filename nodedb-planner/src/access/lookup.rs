@@ -27,12 +27,12 @@ const COLUMNAR_SPEED: u64 = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lookup {
-    /// The column is the primary key.
+    /// Looks the values up in the primary key, which consists of this one column.
     Key,
-    /// The column is the first column of a composite primary key.
+    /// Looks the values up as prefixes of a composite primary key, which begins with this column.
     KeyPrefix,
     Index(IndexId),
-    /// An index-only read.
+    /// Looks the values up in an index that holds all needed columns, so that no rows are read.
     Covering(IndexId),
 }
 
@@ -63,8 +63,8 @@ fn covering(scan: &Scan, column: usize, query: &SetQuery) -> Option<IndexId> {
 }
 
 impl Lookup {
-    /// Chooses how to look up values of the collection's column at position `column`. `None` if neither the primary key nor
-    /// an ordered index begins with it.
+    /// Chooses how to look up rows by their value in the table column at position `column`. Returns `None` if neither the
+    /// primary key nor an ordered index begins with that column.
     pub fn of(scan: &Scan, column: usize) -> Option<Lookup> {
         let collection = &scan.collection;
         let is_key = collection.has_primary_key() && collection.key.first() == Some(&column);
@@ -76,8 +76,8 @@ impl Lookup {
         by_index.or(is_key.then_some(Lookup::KeyPrefix))
     }
 
-    /// Chooses how to look up values of a column when the keys will be added to `query`. Unlike [`Lookup::of`], it prefers
-    /// a covering index where the query can use one.
+    /// Chooses how `query` should look up rows by their value in `column`. Unlike [`Lookup::of`], it prefers a covering
+    /// index where the query can use one.
     pub fn in_query(scan: &Scan, column: usize, query: &SetQuery) -> Option<Lookup> {
         let is_expression = |at: usize| matches!(query.sources[at], Source::Expression(_));
         let is_first = query

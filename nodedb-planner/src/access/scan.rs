@@ -297,8 +297,8 @@ impl ScanRequest<'_> {
     }
 }
 
-/// Builds the execution hints for a set query on `scan` with these conditions. They let queries that need the same row set
-/// share it.
+/// Builds the execution hints for a set query on `scan` with the conditions `conjuncts`. The hints let several queries with
+/// the same conditions share one evaluated row set.
 pub(super) fn hints_of(scan: &Scan, conjuncts: &[Expr]) -> Hints {
     Hints {
         shared: shared_set(scan, conjuncts),

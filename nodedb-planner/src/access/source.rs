@@ -14,13 +14,14 @@ use nodedb_types::{DataType, Failure, Index, Result, Value};
 use super::lookup::{Lookup, keys_of_values};
 use super::{bare_column, call_of, composite, extra_call, keys_of, slice};
 
-/// The sources of a set query under construction.
+/// A builder that turns a scan's conditions into the sources (predicates) of a set query.
 pub(crate) struct Sources<'a> {
     scan: &'a Scan,
     pub list: Vec<Source>,
     /// The conditions that each source stands for, so that one asked twice is one source.
     asked: Vec<Asked>,
-    /// Whether the query reads in primary key order up to a limit. A condition on the key then sets the starting point.
+    /// Whether the query reads rows in primary key order and has a limit. If so, a condition on the key determines where
+    /// the read starts.
     pub walks_keys: bool,
 }
 
@@ -54,7 +55,7 @@ impl<'a> Sources<'a> {
         }
     }
 
-    /// The set of rows for which every condition is true.
+    /// Builds the set expression that selects the rows for which all `conjuncts` are true.
     pub(crate) fn set_of_all(&mut self, conjuncts: Vec<Expr>) -> Result<SetExpr> {
         let known = conjuncts.into_iter().map(|e| self.without_null_queries(e));
         let known: Vec<Expr> = known.map(without_null_keys).collect::<Result<_>>()?;

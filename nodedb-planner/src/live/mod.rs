@@ -27,14 +27,15 @@ const LATER_US: i64 = (400 * 86_400 + 3661) * 1_000_000;
 
 /// A live query with its parameters filled in.
 pub struct LivePlan {
-    /// The table of each scan, with the clauses that a changed row must satisfy to affect the result.
+    /// One entry for each scan of the live query: the scanned table, and the clauses that a changed row must satisfy to
+    /// affect the result.
     pub tables: Vec<(CollectionId, Vec<Clause>)>,
     /// The row-by-row test, if changed rows can be tested without running the whole query again.
     pub rows: Option<Arc<RowQuery>>,
     /// The result columns that identify a row from one run of the live query to the next. `None` means all columns.
     pub identity: Option<Arc<[usize]>>,
-    /// Whether the query must be polled. Its result can then change without a write to its tables, because it depends on
-    /// the clock or on data that a function reads.
+    /// Whether the live query must be polled, because its result can change without a write to its tables. This is the case
+    /// if it depends on the clock or on data that a function reads.
     pub is_polled: bool,
 }
 

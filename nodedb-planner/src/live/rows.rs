@@ -160,7 +160,8 @@ impl RowQuery {
         }))
     }
 
-    /// The plan that reads the whole result. It has one more column: the canonical key bytes of each row.
+    /// Plans the query that reads the live query's whole result. The plan returns one extra column, with the canonical key
+    /// bytes of each row.
     pub fn plan(&self, environment: &Environment) -> Result<Plan> {
         budget::scope(|| plan_chain(&self.chain, &self.keyed, &Given::new(&[], environment)))
     }
@@ -180,7 +181,7 @@ impl RowQuery {
             && self.types.iter().all(|(_, data_type)| is_builtin(data_type))
     }
 
-    /// Tests which stored rows belong to the live query's result. Do not show an error from this to the client: it may
+    /// Tests which of the stored `rows` belong to the live query's result. Do not show its errors to the client: they may
     /// quote a row that the query itself would not have evaluated.
     pub fn test(&self, rows: &[Arc<[u8]>]) -> Result<Matches> {
         let mut batch = self.batch_of(rows)?;

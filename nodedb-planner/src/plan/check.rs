@@ -26,7 +26,7 @@ pub enum Checked {
     /// The existing rows that `ON CONFLICT DO UPDATE` finds.
     Conflicting,
     Inserted,
-    /// The new versions of existing rows.
+    /// The new versions of the rows that the write updates.
     Updated,
 }
 
@@ -35,7 +35,7 @@ pub enum Checked {
 pub enum Violation {
     /// The row violates the named restrictive policy or, for `None`, passes none of the permissive policies.
     Policy(Option<String>),
-    /// The policies do not let the role change the existing row.
+    /// The row policies do not allow the role to change the existing row.
     Hidden,
     /// The row violates the `WITH CHECK OPTION` of this view.
     View(RelationName),
@@ -68,8 +68,8 @@ impl Violation {
 
 pub struct CheckQuery {
     pub rows: Checked,
-    /// The query that finds a written row which violates a row policy or check option. It reads the written rows through a
-    /// placeholder table. It returns the table's columns, followed by an index into `violations`.
+    /// The query that finds a written row which violates a row policy or check option. A placeholder table stands for the
+    /// written rows. The result has the target table's columns, followed by an index into `violations`.
     pub query: Query,
     pub violations: Vec<Violation>,
 }

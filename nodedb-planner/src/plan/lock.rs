@@ -60,12 +60,12 @@ impl LockPlan {
 }
 
 impl LockTarget {
-    /// The table and its partitions.
+    /// Returns the ids of the locked table and of its partitions.
     pub fn collections(&self) -> impl Iterator<Item = CollectionId> {
         std::iter::once(self.collection.id).chain(self.partitions.values().copied())
     }
 
-    /// Divides rows of a batch by the collection that stores them.
+    /// Groups the given rows of a batch by the table or partition that stores them.
     pub fn by_collection(
         &self,
         batch: &RecordBatch,

@@ -19,7 +19,7 @@ pub struct Merge {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MergeKey {
-    /// Position in the output columns.
+    /// The position of the sort key among the set query's output columns.
     pub column: usize,
     /// The SQL type. Arrow alone cannot tell jsonb from text, and they sort differently.
     pub data_type: DataType,

@@ -47,7 +47,7 @@ pub enum Plan {
 }
 
 /// The plan of a read by full primary key. The control plane splits `get.keys` by core, concatenates the replies and
-/// applies the projection. The rows keep the order of the keys; without a single key, any order is allowed.
+/// applies the projection. Each core returns its rows in the order of its keys, but the order across cores is unspecified.
 pub struct GetPlan {
     pub collection: Arc<Collection>,
     pub get: Get,

@@ -8,10 +8,12 @@ use nodedb_types::{CollectionId, Result};
 use super::WritePlan;
 use super::trigger::Input;
 
-/// One execution of a write to a partitioned table. Its steps run in the order of these fields, at one snapshot.
+/// The plan for one execution of a write to a partitioned table. Its fields are steps that run in declaration order, all at
+/// the same snapshot.
 pub struct PartitionedWrite {
     pub plans: Vec<WritePlan>,
-    /// The leaf partitions that an `UPDATE` reads, each with the rows found there. They are passed to [`Router::separate`].
+    /// The leaf partitions that an `UPDATE` reads, each with the rows found there. These rows are passed to
+    /// [`Router::separate`].
     pub updated: Vec<(usize, Input)>,
     /// The rows to insert. They are passed to [`Router::route`], together with the rows that an `UPDATE` moves between
     /// partitions.
@@ -32,7 +34,7 @@ impl PartitionedWrite {
 /// The planned insertion of rows into one leaf partition.
 pub struct Routed {
     pub plan: WritePlan,
-    /// The positions of its rows among all that were routed.
+    /// The positions of this partition's rows among all rows that were routed.
     pub positions: Vec<usize>,
 }
 
@@ -48,9 +50,9 @@ pub trait Router: Send + Sync {
     /// partition takes.
     fn route(&self, batches: &[RecordBatch]) -> Result<Vec<Routed>>;
 
-    /// Splits the rows that an `UPDATE` has read in the leaf partition `at` into rows that move out and rows that stay.
-    /// Returns the plans that delete the former and update the latter, omitting empty plans. Also returns the new values of
-    /// the moving rows, for [`Router::route`].
+    /// Splits the rows that an `UPDATE` has read in the leaf partition `at`: some move to another partition, and the others
+    /// stay. Returns the plans that delete the moving rows and update the staying rows, without empty plans. Also returns
+    /// the new values of the moving rows, for [`Router::route`].
     fn separate(
         &self,
         at: usize,

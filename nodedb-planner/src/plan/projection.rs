@@ -17,7 +17,8 @@ use nodedb_types::{Result, SqlState, budget};
 pub enum Cost {
     /// The expressions take only a few steps for each row.
     Small,
-    /// The expressions may take long. They can be attempted on the current thread, and repeated on another one.
+    /// The expressions may take long, but have no side effects. An evaluation can start on the current thread and be
+    /// restarted on another one.
     Unknown,
     /// The expressions may take long and cannot be repeated, because they call sequences or take locks.
     UnknownWithEffects,

@@ -20,8 +20,8 @@ impl RelationalPlan {
         self.query.rel.calls_routine()
     }
 
-    /// Whether the plan is a select list without `FROM` that calls routines and does little else. Such a plan needs no
-    /// thread of its own.
+    /// Whether the plan is a `SELECT` without `FROM` that calls routines and otherwise has only cheap expressions. Such a
+    /// plan needs no thread of its own.
     pub fn is_only_calls(&self) -> bool {
         let expressions = one_row(self).unwrap_or_default();
         let mut all = expressions.iter().map(|(_, e)| e);

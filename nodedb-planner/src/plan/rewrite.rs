@@ -30,8 +30,8 @@ pub struct Change {
 }
 
 impl Change {
-    /// Creates the change of one row. `position` maps a column id to its position in the existing row, or in the proposed
-    /// row that follows it.
+    /// Creates the `Change` that a statement applies to one row. `position` maps a column id to its position among the
+    /// existing row's columns followed by the proposed row's columns.
     pub fn new(
         collection: &Collection,
         condition: Option<Expr>,
@@ -66,7 +66,7 @@ impl Change {
         })
     }
 
-    /// Adds the row policy condition `allowed`: the change fails with 42501 on a row for which it is not true.
+    /// Adds the row policy condition `allowed`. Changing a row that does not satisfy this condition fails with 42501.
     pub fn only_where(
         mut self,
         allowed: Option<Expr>,

@@ -106,7 +106,7 @@ impl Checks {
         )
     }
 
-    /// Whether NOT NULL is all that is checked, and nothing is generated.
+    /// Whether new rows need only NOT NULL checks, and the table has no generated columns.
     pub fn is_only_not_null(&self) -> bool {
         self.generated.is_empty() && self.conditions.is_empty() && self.policies.is_empty()
     }

@@ -33,8 +33,8 @@ pub struct Watched {
 }
 
 impl Watched {
-    /// Returns the row's values in `columns`, or `None` if one of them is NULL. `watched` lists the columns that this row
-    /// holds, and must include `columns`.
+    /// Returns the row's values in `columns`, or `None` if one of them is NULL. `watched` lists the table columns whose
+    /// values `self` stores, and must include `columns`.
     pub fn known(&self, watched: &[usize], columns: &[usize]) -> Option<Vec<&Value>> {
         let value = |column: &usize| {
             let at = watched.iter().position(|w| w == column)?;
@@ -43,7 +43,8 @@ impl Watched {
         columns.iter().map(value).collect()
     }
 
-    /// Returns the row's values in `columns`. `watched` lists the columns that this row holds, and must include `columns`.
+    /// Returns the row's values in `columns`. `watched` lists the table columns whose values `self` stores, and must
+    /// include `columns`.
     pub fn of(&self, watched: &[usize], columns: &[usize]) -> Vec<Value> {
         let value = |column: &usize| {
             self.values
@@ -157,8 +158,8 @@ fn read_existing(
     Ok(found)
 }
 
-/// The context in which the control plane applies writes by primary key to existing rows, as a core would. The results are
-/// the rows to stage in the transaction.
+/// The context for computing writes by primary key in the control plane instead of on a core. Each write is applied to its
+/// existing row, and the resulting rows are staged in the transaction.
 pub struct Staging<'a> {
     pub collection: &'a Collection,
     /// The current time in microseconds since 1970. Rows that have expired by then count as absent.
@@ -172,8 +173,9 @@ pub struct Staging<'a> {
 }
 
 impl Staging<'_> {
-    /// Applies each write to its existing row, if any, and returns the rows to stage. `existing` holds batches of
-    /// [`existing_output`] for the keys of `writes` and for the conflicting rows in the arbiter indexes.
+    /// Applies each write to its existing row, if any, and returns the rows to stage. `existing` holds the rows that have
+    /// the keys of `writes`, and the rows that conflict with them in an arbiter index. Its columns are those of
+    /// [`existing_output`].
     pub fn stage(mut self, writes: Vec<RowWrite>, existing: &[RecordBatch]) -> Result<Staged> {
         let collection = self.collection;
         let existing = read_existing(collection, existing, self.now_us)?;

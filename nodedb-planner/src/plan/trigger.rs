@@ -72,7 +72,7 @@ impl Triggers {
             .any(|trigger| trigger.definition.timing == Timing::InsteadOf)
     }
 
-    /// Whether the write needs the values of whole rows.
+    /// Whether the triggers need the complete values of the written rows.
     pub fn need_rows(&self) -> bool {
         let mut all = self.all.iter().map(|trigger| &trigger.definition);
         self.is_row_by_row()
@@ -124,7 +124,8 @@ pub fn batch_of<'a>(
     builder.finish()
 }
 
-/// A write whose rows are completed, checked and written one at a time, each after its triggers.
+/// A write that processes one row at a time. For each row it fires the triggers, then computes generated columns, checks
+/// the row and writes it.
 pub struct RowByRow {
     pub input: Input,
     pub sink: RowSink,

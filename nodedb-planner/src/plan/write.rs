@@ -57,7 +57,8 @@ pub struct WritePlan {
     pub is_conditional_upsert: bool,
     pub check_queries: Option<Box<CheckQueries>>,
     pub triggers: Option<Arc<super::trigger::Triggers>>,
-    /// The two bounds of `FOR PORTION OF`. The parts of the old rows that lie outside these bounds must be inserted again.
+    /// The two bounds of `FOR PORTION OF`. Where an old row's period extends beyond these bounds, the remainder must be
+    /// inserted again as a new row.
     pub portion: Option<Box<[Value; 2]>>,
 }
 
@@ -98,8 +99,8 @@ pub struct Returning {
     pub output: Arc<[OutputColumn]>,
     /// The `RETURNING` expressions, over the columns of `output`.
     pub projection: Arc<Projection>,
-    /// The second stage of a `RETURNING` list that calls routines. It runs after the write, and computes the final result
-    /// from the output of `projection`. `None` if no routine is called.
+    /// The second evaluation step of a `RETURNING` list that calls routines. This step runs after the write, and computes
+    /// the final result from the output of `projection`. `None` if no routine is called.
     pub calls: Option<Projection>,
 }
 
@@ -139,7 +140,8 @@ pub struct Staged {
     pub returning: Option<RecordBatch>,
     /// The old and new values of each changed row, in the columns that unique or foreign keys depend on.
     pub changes: Vec<Change>,
-    /// The rows that an upsert conflicted with but left unchanged. They must be locked in the version that was read.
+    /// The existing rows that an upsert conflicted with but did not change. Each must be locked at the row version that was
+    /// read.
     pub unchanged: Vec<LockRow>,
 }
 
@@ -232,8 +234,8 @@ impl Sink {
         }
     }
 
-    /// Handles writes of one statement that have the same primary key: a later duplicate is dropped or fails. Returns the
-    /// writes unchanged if `ON CONFLICT` also checks other unique indexes.
+    /// Removes or rejects writes that repeat the primary key of an earlier write in the same statement. Returns the writes
+    /// unchanged if `ON CONFLICT` also checks other unique indexes.
     pub fn check_distinct(&self, writes: Vec<RowWrite>) -> Result<Vec<RowWrite>> {
         // They are told apart row by row then.
         if let SinkKind::Insert {
@@ -473,7 +475,7 @@ impl Sink {
     }
 }
 
-/// A view of a batch's leading columns, which identify the version of each row that was read.
+/// An accessor for the leading columns of a batch, which identify each row and the version of it that was read.
 pub(super) struct Identity<'a> {
     batch: &'a RecordBatch,
 }
@@ -624,8 +626,8 @@ pub fn affected_twice() -> Failure {
     )
 }
 
-/// Keeps only the first write of each key. A duplicate fails with 23505 for a plain `INSERT` and with 21000 for `DO
-/// UPDATE`. It is dropped for `DO NOTHING` and for a repeated change of the same row.
+/// Keeps only the first write of each primary key. A duplicate fails with 23505 for a plain `INSERT`, and with 21000 for
+/// `DO UPDATE`. A duplicate is silently dropped for `DO NOTHING`, or if it is a repeated change of the same row.
 pub fn distinct(collection: &Collection, writes: Vec<RowWrite>) -> Result<Vec<RowWrite>> {
     if writes.len() < 2 {
         return Ok(writes);

@@ -14,8 +14,8 @@ fn add(e: &Expr, wanted: &mut Wanted) {
     wanted.extend(e.columns().into_iter().map(|(id, _)| id));
 }
 
-/// Returns the column set `wanted`, extended by the operator's columns that have side effects. These are computed even if
-/// nothing reads them. Only projections have such columns ([`super::operands`]).
+/// Returns `wanted` plus the output columns of `rel` whose expressions have side effects. Such columns must be computed
+/// even if nothing reads them. Only projections have them ([`super::operands`]).
 pub fn with_effects<'w>(rel: &Rel, wanted: &'w Wanted) -> Cow<'w, Wanted> {
     let mut all = Cow::Borrowed(wanted);
     if let Rel::Project { expressions, .. } = rel {
@@ -89,7 +89,7 @@ pub fn of_inputs(rel: &Rel, wanted: &Wanted) -> Vec<Wanted> {
     }
 }
 
-/// Returns, for each shared subplan, the columns that its readers need.
+/// Returns, for each shared subplan, the columns that are needed by the operators that read it.
 pub fn of_parts(graph: &Graph, shown: &Wanted) -> Vec<Wanted> {
     let mut parts = vec![Wanted::new(); graph.parts.len()];
     let mut changed = walk(graph, &graph.root, shown, &mut parts);

@@ -33,10 +33,10 @@ pub struct Graph {
 #[derive(Debug)]
 pub struct Part {
     pub rel: Rel,
-    /// The output columns of the part. Each is a visible column of `rel`.
+    /// The output columns of the shared subplan. Each is one of the columns that `rel` exposes to the operators above it.
     pub columns: Columns,
-    /// The cached row estimate, set once the part's plan is final. Without this cache, estimating `n` parts that each read
-    /// the previous one twice would take `2^n` steps.
+    /// The cached row estimate of the shared subplan, set once its plan is final. Without the cache, estimation could take
+    /// `2^n` steps for `n` subplans, if each reads the previous one twice.
     pub(super) rows: Option<f64>,
 }
 
@@ -77,8 +77,8 @@ impl Graph {
         part
     }
 
-    /// Returns an operator that reads the shared subplan `part` under the subplan's own column ids. Two such readers must
-    /// not feed the same operator.
+    /// Returns an operator that reads the shared subplan `part`, using the subplan's own column ids. Two such operators
+    /// have the same ids, so they must not be inputs of the same operator.
     pub(super) fn read(&self, part: usize) -> Rel {
         Rel::Shared {
             part,

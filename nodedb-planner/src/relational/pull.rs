@@ -22,7 +22,8 @@ pub(super) enum Pulled {
     Not(Rel),
 }
 
-/// Pulls the conditions of a join's right side that refer to `outer` up into the join.
+/// Tries to decorrelate a join by moving the correlated conditions of its right side into the join condition. A condition
+/// is correlated if it refers to the `outer` columns.
 pub(super) fn simple(graph: &mut Graph, rel: Rel, outer: &Columns) -> Pulled {
     let ids: Named = outer.iter().copied().collect();
     let attempt = match &rel {

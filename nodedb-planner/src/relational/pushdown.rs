@@ -23,9 +23,9 @@ pub(super) fn conditions(graph: &mut Graph) {
     graph.root = push_down(graph, root, Vec::new());
 }
 
-/// Pushes conditions down into the left side of a join that contains set-returning functions. A guard such as
-/// `jsonb_typeof(d) = 'array'` must filter rows before they reach `jsonb_array_elements(d)`. This must run before
-/// decorrelation, after which the function would read all rows of the left side.
+/// Pushes conditions into the left side of a join that contains set-returning functions. For example, `jsonb_typeof(d) =
+/// 'array'` must filter rows before they reach `jsonb_array_elements(d)`. Call this before decorrelation; afterwards such a
+/// function would read all rows of the left side.
 pub(super) fn guard_set_functions(graph: &Graph, rel: &mut Rel) {
     fn expands(rel: &Rel) -> bool {
         matches!(rel, Rel::Expand { .. }) || rel.inputs().into_iter().any(expands)

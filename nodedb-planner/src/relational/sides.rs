@@ -11,7 +11,7 @@ use crate::access::lookup::{FEW_KEYS, Lookup};
 /// A guess at the rows that a key of a filter matches.
 const ROWS_PER_KEY: f64 = 10.0;
 
-/// The estimate for a selective key filter that is pushed down into one side of a join.
+/// The planner's estimate for a selective filter on join keys that is pushed down into one side of a join.
 pub struct KeyEstimate {
     /// The estimated number of join keys in the filter.
     pub keys: f64,
@@ -84,8 +84,8 @@ impl Graph {
     }
 }
 
-/// Whether a join side with `rows` rows is small enough to be read first, so that its keys can filter the other side. That
-/// side has `other_rows` rows.
+/// Whether a join side with `rows` rows is small enough to be read first, so that its keys can filter the other side.
+/// `other_rows` is the row count of the other side.
 pub fn is_small_beside(rows: f64, other_rows: f64) -> bool {
     rows <= FEW_KEYS as f64 || rows * 2.0 < other_rows
 }

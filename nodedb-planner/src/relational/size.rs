@@ -32,7 +32,7 @@ impl Sizes {
 }
 
 impl Graph {
-    /// The rows of a scan's collection, if they were counted.
+    /// Returns the row count of the scanned table, or `None` if its rows were not counted.
     pub fn counted_rows(&self, scan: &Scan) -> Option<u64> {
         self.sizes.0.get(&scan.collection.id).copied()
     }

@@ -41,8 +41,8 @@ pub(super) fn drop_vertex_checks(graph: &mut Graph) {
     parts.chain([&mut graph.root]).for_each(drop_in);
 }
 
-/// Looks among `relations` for a projection over a graph walk. If there is one, returns the cross product of the relations
-/// with that projection moved on top.
+/// Pulls a projection over a graph walk above the join of `relations`. Returns their cross product with the projection on
+/// top, or `None` if no relation is such a projection.
 pub(super) fn lift_projection(relations: &mut Vec<Rel>) -> Option<Rel> {
     // A view of vertices stays below the walks that start from its columns.
     let is_end = |at: usize| {
@@ -102,7 +102,8 @@ struct Candidate {
     rows_in_all: f64,
 }
 
-/// Chooses the start vertices (seeds) of each graph walk among the inputs of an inner join, and joins the walk with them.
+/// Chooses, for each graph walk, the input of an inner join that supplies its start vertices (seeds). Joins the walk with
+/// that input.
 pub(super) fn seed(graph: &mut Graph, mut relations: Vec<Rel>, terms: &mut Vec<Expr>) -> Vec<Rel> {
     let open = |rel: &mut Rel| walk_of(rel).is_some_and(|walk| is_open(walk));
     let mut walks: Vec<Rel> = relations.extract_if(.., open).collect();
@@ -250,7 +251,8 @@ fn has_end(rel: &Rel, end: &WalkEnd) -> bool {
     columns.all(|(id, _)| shows(rel, id))
 }
 
-/// Removes the joins that only check that the end vertex of a graph walk exists, where it is known to exist.
+/// Removes joins whose only purpose is to check that a graph walk's end vertex exists, if the vertex is already known to
+/// exist.
 pub(super) fn drop_end_joins(graph: &mut Graph) {
     let parts = graph.parts.iter_mut().map(|part| &mut part.rel);
     for rel in parts.chain([&mut graph.root]).filter(|rel| rel.has_walk()) {

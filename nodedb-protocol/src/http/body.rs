@@ -158,7 +158,8 @@ impl Refusal {
     }
 }
 
-/// The first message from the worker that runs a request: `Ok` if the reply begins, or the reason why the request failed.
+/// The first message that a worker sends about an HTTP request that it runs. `Ok` means that the reply body follows; `Err`
+/// says why the request failed.
 pub type Begun = std::result::Result<(), Refusal>;
 
 impl Body {
@@ -291,8 +292,8 @@ impl Body {
         async move { pieces.closed().await }
     }
 
-    /// Finishes the reply. If nothing has been sent yet, a failure sets the HTTP status; later it becomes an `error` line.
-    /// A CSV or Arrow reply ends with an empty chunk, unless it has failed.
+    /// Finishes the HTTP reply. A failure sets the HTTP status if nothing has been sent yet, and otherwise becomes an
+    /// `error` line. A successful CSV or Arrow reply ends with an empty chunk.
     pub async fn end(mut self, ended: std::result::Result<(), Refusal>) {
         if let Err(refusal) = ended {
             if let Some(begun) = self.begun.take() {

@@ -26,8 +26,8 @@ const NAME_BYTES_MAX: usize = 128;
 
 type Key = (RoleId, String);
 
-/// The running requests that have a `Query-Id`, so that they can be cancelled. Each occupies a connection, which bounds
-/// their number.
+/// The registry of running HTTP requests that have a `Query-Id`, by which they can be cancelled. Its size is bounded,
+/// because each request occupies a connection.
 #[derive(Default)]
 pub(super) struct Queries(Mutex<HashMap<Key, Arc<Wish>>>);
 
@@ -96,8 +96,8 @@ impl Named {
         }
     }
 
-    /// Runs `work`, and raises the session's cancel flag if the request is cancelled. Each new statement clears that flag,
-    /// so it is raised again whenever `work` waits.
+    /// Runs `work`, and sets the session's cancel flag if the HTTP request is cancelled. The flag is set again each time
+    /// `work` waits, because every new statement clears it.
     pub(super) async fn watch<T>(&self, session: &Cancel, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         poll_fn(|cx| {

@@ -47,14 +47,14 @@ const REQUEST_START_BYTES: usize = "HEAD /healthz ".len();
 /// Relayed connections that wait for the listener. More are closed.
 const RELAYED_MAX: usize = 1024;
 
-/// The requests that this node accepts on a connection.
+/// Specifies which HTTP requests this node accepts on a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
     All,
     /// This node is not the leader, so the connection may make only one request. Its path must be one of [`NODE_PATHS`].
     Node,
-    /// The connection is relayed by a follower, and may request any path except [`NODE_PATHS`]. The field is the follower's
-    /// address that the client connected to.
+    /// A connection that a follower relays to this node. It may request any path except [`NODE_PATHS`]. The field is the
+    /// address at which the client reached the follower.
     Relayed(SocketAddr),
 }
 

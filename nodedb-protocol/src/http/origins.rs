@@ -51,8 +51,8 @@ impl Origins {
     }
 }
 
-/// CORS middleware. For an allowed origin, it answers preflight requests, which carry no credentials, and lets the origin's
-/// pages read all replies.
+/// Middleware that implements CORS for the allowed origins. It answers their preflight requests, which carry no
+/// credentials, and adds the headers that let their pages read all replies.
 pub(super) async fn share(
     State(origins): State<Origins>,
     request: Request,

@@ -21,8 +21,9 @@ use crate::shared::Listening;
 /// How often the credentials of a request are checked again while its body arrives.
 const LOGIN_CHECK: Duration = Duration::from_secs(1);
 
-/// The complete body of a request, or the error from reading it: 54000 if it is too long, 53200 if memory is short, 08P01
-/// if the client stops sending, and 28000 if the client's credentials were revoked meanwhile.
+/// The complete body of an HTTP request, or the error from reading it. The error is 54000 if the body is too long, and
+/// 53200 if memory is short. It is 08P01 if the client stops sending, and 28000 if its credentials were revoked during the
+/// read.
 pub(super) struct Received(pub Result<Bytes>);
 
 impl FromRequest<Server> for Received {

@@ -103,7 +103,7 @@ pub(super) fn router(server: &Server) -> Router<Server> {
         .method_not_allowed_fallback(other_method)
 }
 
-/// Whether a resource is the same for everybody, and so needs no login.
+/// Whether the HTTP resource at `path` needs no login, because it is the same for every user.
 pub(super) fn is_public(path: &str) -> bool {
     ["/", DOCUMENT_PATH].contains(&path) || console::FILES.iter().any(|file| file.path == path)
 }
@@ -129,7 +129,7 @@ async fn not_found() -> Response {
     problem(StatusCode::NOT_FOUND, &failure)
 }
 
-/// The one parameter in a route's path. Invalid UTF-8 is refused with 22021.
+/// The value of the single parameter in an HTTP route's path. Extracting it fails with 22021 if it is not valid UTF-8.
 pub(super) struct Segment(pub String);
 
 impl FromRequestParts<Server> for Segment {

@@ -152,8 +152,8 @@ impl Transactions {
     }
 }
 
-/// Returns the error for a request that got no answer from its HTTP transaction. The error says either that the node is
-/// stopping, or that the transaction no longer exists.
+/// Returns the error for an HTTP request whose transaction ended without answering it. The error says either that the node
+/// is stopping, or that the transaction no longer exists.
 pub(super) fn ended(server: &Server) -> Failure {
     match server.node.shutdown.has_begun() {
         true => stopping(),

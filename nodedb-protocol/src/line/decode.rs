@@ -46,8 +46,8 @@ impl Point<'_> {
         self.tags.len() + self.fields.len()
     }
 
-    /// Estimates the work of processing this point. A line with a typical number of tags and fields costs 1. The cost grows
-    /// quadratically with that number, because each name is compared with many others.
+    /// Estimates the work of processing this point. A point with a typical number of tags and fields costs 1. The cost is
+    /// quadratic in the number of tags and fields, because their names are compared with each other.
     pub fn cost(&self) -> u64 {
         1 + (self.width() as u64 / 16).pow(2)
     }
@@ -135,8 +135,8 @@ impl<'a> Lines<'a> {
         self.line + self.feeds
     }
 
-    /// Skips the next line, which the caller has already parsed. The line is `bytes` bytes long, and only its last byte may
-    /// be a line feed.
+    /// Skips the next line, which the caller has already parsed. `bytes` is the length of that line. The line must not
+    /// contain a line feed, except as its last byte.
     pub fn pass(&mut self, bytes: usize) {
         (self.line, self.feeds) = (self.next_line(), 1);
         self.begin = self.at;

@@ -36,8 +36,8 @@ impl TagSet {
         }
     }
 
-    /// Computes the id of a point that has a timestamp. `nanos` is the timestamp's nanoseconds beyond the microsecond.
-    /// `value(i)` returns the value of the line's tag at position `i`.
+    /// Computes the id of a point that has a timestamp. `nanos` is the sub-microsecond part of the timestamp, in
+    /// nanoseconds. `value(i)` returns the value of the point's tag at position `i`.
     pub fn id<'v>(&mut self, nanos: u16, value: impl Fn(usize) -> &'v [u8]) -> PointId {
         self.bytes.clear();
         for (name, place) in &self.names {

@@ -43,7 +43,8 @@ const ATTEMPTS_MAX: usize = 20;
 /// Lines that are named in an answer. All are counted.
 const SHOWN_MAX: usize = 100;
 
-/// The unit of a request's timestamps, as microseconds per unit. `None` means nanoseconds.
+/// The unit of the timestamps in a line protocol request. It holds the number of microseconds per unit, or `None` for
+/// nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Precision(Option<i64>);
 

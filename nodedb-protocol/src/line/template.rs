@@ -14,8 +14,8 @@ pub enum Plain<'a> {
     Bool(bool),
 }
 
-/// The fixed text of a line: its measurement, its tag and field names, and the separators. Lines that differ only in their
-/// values share it.
+/// The fixed parts of a line in InfluxDB's line protocol: the measurement, the tag and field names, and the separators.
+/// Lines that differ only in their values match the same template.
 #[derive(Debug)]
 pub struct Template {
     /// The text before each value, from the end of the value before it: `cpu,host=`, ` load=`, `,idle=`.

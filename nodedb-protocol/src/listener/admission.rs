@@ -30,8 +30,8 @@ pub struct Connections {
     known: Shares,
 }
 
-/// The slot that a connection holds in the node's connection limits. Clones share the slot. The default value holds none,
-/// as for the process that embeds the node.
+/// A connection's slot under the node's connection limits. Clones share the slot. The default value holds no slot; the
+/// process that embeds the node uses it.
 #[derive(Clone, Default)]
 pub struct Admission(Arc<Mutex<State>>);
 
@@ -50,8 +50,8 @@ fn capacity(node: &Node) -> usize {
     descriptors::for_connections() / if node.cluster().is_some() { 2 } else { 1 }
 }
 
-/// Returns the identity (claimant) that is charged for a client's resource use before its login. It is derived from the
-/// client's IP address.
+/// Returns the claimant that is charged for the resources that a client uses before it logs in. The claimant is derived
+/// from the client's IP address.
 pub(crate) fn claimant_of(client: Option<SocketAddr>) -> Claimant {
     Claimant::of_address(client.map_or(IpAddr::from([0; 4]), |client| client.ip()))
 }
@@ -72,8 +72,8 @@ impl Admission {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Charges the connection to a role's share of connections. Only its first login counts. Fails with 53300 if there are
-    /// too many connections.
+    /// Counts the connection against a role's share of connections. Only the connection's first login is counted. Fails
+    /// with 53300 if there are too many connections.
     pub(crate) fn log_in(&self, node: &Node, role: &Role) -> Result<()> {
         let mut state = self.state();
         if !matches!(*state, State::Opening(_)) {

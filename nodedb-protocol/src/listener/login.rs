@@ -103,7 +103,8 @@ impl Logins {
         secret.ok_or_else(|| Failure::internal("a secret that was set is not there"))
     }
 
-    /// Returns the secret with which the host process logs in to its own node. It works regardless of any passwords.
+    /// Returns the secret with which a process logs in to the node that it embeds. The secret is accepted whether or not
+    /// passwords are set.
     pub fn pass(&self) -> Result<String> {
         let pass = authenticated(self.secret()?, b"the node's own process");
         Ok(pass.iter().map(|byte| format!("{byte:02x}")).collect())
@@ -401,7 +402,8 @@ impl Lifetime {
     }
 }
 
-/// A successful login. A long-running response or a login session keeps it, to check later that it is still valid.
+/// A record of a successful login. Long-running responses and login sessions keep this record, so that they can check later
+/// whether the login is still valid.
 #[derive(Clone)]
 pub struct Admitted {
     /// The role as it was defined at the time of the login.
@@ -416,12 +418,12 @@ pub struct Admitted {
 }
 
 impl Admitted {
-    /// Fails with 28000 if the same credentials would be refused now.
+    /// Checks that the login is still valid. Fails with 28000 if its credentials would now be refused.
     pub fn check(&self, node: &Node) -> Result<()> {
         self.current_role(node).map(drop)
     }
 
-    /// The role as it is now. Fails like [`Admitted::check`].
+    /// Returns the current definition of the logged-in role. Fails like [`Admitted::check`].
     pub fn current_role(&self, node: &Node) -> Result<Arc<Role>> {
         let role = match &self.token {
             Some(hash) => {
@@ -479,7 +481,7 @@ pub fn with_pass(node: &Node, pass: &str) -> Result<Arc<Role>> {
     }
 }
 
-/// Gives the superuser this password, unless it has it already.
+/// Sets the superuser's password. Does nothing if the password is unchanged.
 pub async fn set_password(worker: &Rc<Worker>, password: String) -> Result<()> {
     let owner = worker.node.catalogs.shared().owner();
     let (known, salt) = (owner.password.clone(), random()?);

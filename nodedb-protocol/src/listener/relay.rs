@@ -31,7 +31,7 @@ const LEADER_POLL: Duration = Duration::from_millis(20);
 /// The time within which a follower must send the [`Introduction`] of a relayed client.
 pub(crate) const INTRODUCTION_MAX: Duration = Duration::from_secs(5);
 const BUFFER_BYTES: usize = 16 << 10;
-/// The byte with which the leader accepts a relayed client's introduction. A node that is not the leader closes the
+/// The byte that the leader sends to a follower to accept a relayed client. A node that is not the leader closes the
 /// connection instead.
 pub(crate) const ACCEPTED: u8 = 1;
 
@@ -65,7 +65,7 @@ pub trait Peers: Send + Sync {
 pub struct Introduction {
     pub(crate) protocol: String,
     pub(crate) client: Option<SocketAddr>,
-    /// The follower's socket that the client has connected to.
+    /// The address at which the client connected to the follower.
     pub(crate) server: Option<SocketAddr>,
     /// The numeric codes of the client's TLS version and cipher suite, if its connection is encrypted.
     pub(crate) encryption: Option<(u16, u16)>,
@@ -233,8 +233,8 @@ async fn unless(
     }
 }
 
-/// Returns true if this node should serve the client. Otherwise it relays the connection to the leader until it closes, and
-/// returns false. It also returns false if there is no leader. Use it for protocols that cannot report why a connection
+/// Relays a client to the leader if necessary. Returns true if this node should serve the client itself. Returns false once
+/// the relayed connection has closed, or if there is no leader. Use it for protocols that cannot report why a connection
 /// closes.
 pub async fn is_served_here(node: &Node, stream: &mut Stream, protocol: Protocol) -> bool {
     if node.cluster().is_none() {

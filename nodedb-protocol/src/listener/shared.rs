@@ -26,7 +26,7 @@ pub struct Shared {
     pub(crate) resp: OnceLock<Box<dyn Any + Send + Sync>>,
     /// The TLS configuration, which the server sets if it has a certificate. Without it, clients cannot use TLS.
     pub tls: OnceLock<Tls>,
-    /// The access to the other nodes. The server sets it if the node belongs to a cluster.
+    /// The interface to the other nodes of the cluster. The server sets it if this node belongs to a cluster.
     pub peers: OnceLock<Box<dyn Peers>>,
     /// The channel that passes connections relayed by followers to the HTTP listener.
     pub(crate) relayed_http: OnceLock<mpsc::Sender<(Stream, Eviction)>>,

@@ -37,8 +37,8 @@ impl RowWriter {
         })
     }
 
-    /// Appends a batch to the stream. A column is converted if the relational executor has produced it in a different Arrow
-    /// layout than the schema has.
+    /// Appends a batch to the Arrow stream. Columns whose Arrow layout differs from the stream's schema are converted
+    /// first. The relational executor can produce such columns.
     pub(super) fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         let arrays: Vec<ArrayRef> = batch
             .columns()
@@ -59,8 +59,8 @@ impl RowWriter {
             .map_err(internal)
     }
 
-    /// Ends the Arrow stream. If the result has no rows, the client learns its columns only now, because Arrow's decoder
-    /// does not process the schema until more bytes follow.
+    /// Ends the Arrow stream. For a result without rows, this is what lets the client see the columns: Arrow's decoder does
+    /// not process the schema until more bytes follow it.
     pub(super) fn finish(&mut self) -> Result<()> {
         self.stream.finish().map_err(internal)
     }

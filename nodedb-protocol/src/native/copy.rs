@@ -26,8 +26,8 @@ const SEND_BYTES: usize = 64 << 10;
 pub(super) type Piece = (Vec<u8>, Counted);
 
 impl Connection {
-    /// Runs a `COPY`. `data` ends early if the client cancels. An outer error ends the connection; an inner one fails only
-    /// the statement.
+    /// Runs a `COPY` over the native protocol. `data` delivers the client's data, and ends early if the client cancels. The
+    /// outer `Err` ends the connection; the inner `Err` fails only the statement.
     pub(super) async fn copy(
         &mut self,
         number: u32,

@@ -43,8 +43,8 @@ impl Native {
     }
 }
 
-/// Returns the type hint for a parameter value. Texts and numbers get none, so they take the type of the column that they
-/// are used with, like a driver's untyped parameters.
+/// Returns the type hint for a parameter value. Strings and numbers get no hint. Like a driver's untyped parameters, they
+/// take the type of the column that they are used with.
 pub(super) fn hint(value: &Value) -> Option<DataType> {
     match value {
         Value::Null | Value::Text(_) | Value::Int2(_) | Value::Int4(_) | Value::Int8(_) => None,
@@ -143,8 +143,8 @@ pub(super) fn native(request: Request, collection: &Collection) -> Result<Option
     build.finish(statement).map(Some)
 }
 
-/// Estimates the memory, in bytes, of the syntax tree for a native request. The tree has `items` expressions, except that a
-/// `Put` has one for each column of each row.
+/// Estimates the size in bytes of the syntax tree for a native request. `items` is the number of expressions in the tree. A
+/// `Put` is instead counted as one expression for each column of each row.
 pub(super) fn tree_bytes(
     request: &Request,
     items: usize,

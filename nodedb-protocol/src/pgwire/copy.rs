@@ -76,7 +76,7 @@ pub(super) async fn copy(
     show(socket, session, &mut execution).await
 }
 
-/// Sends the rows of a COPY.
+/// Runs a `COPY … TO STDOUT`, sending its rows to the client.
 pub(super) async fn copy_to(
     socket: &mut Socket,
     session: &Session,
@@ -109,7 +109,7 @@ pub(super) async fn copy_to(
     Ok(())
 }
 
-/// Encodes the rows of a `COPY … TO STDOUT`. Each result is one message of PostgreSQL's protocol.
+/// Encodes the output of a `COPY … TO STDOUT`. Each of its encoding methods returns the payload of one pgwire message.
 pub(crate) struct Encoder<'a> {
     options: &'a OutOptions,
     columns: &'a [ResultColumn],

@@ -11,10 +11,10 @@ use super::{reply, value};
 /// A parameter of so many bytes is compared with the one before it: reading it again costs more.
 const SAME_BYTES_MIN: usize = 256;
 
-/// Decodes the parameters of a Bind message. It holds the needed facts about the statement and the session, so that it can
-/// be sent to another thread.
+/// Decodes the parameters of a Bind message. It holds copies of what it needs from the statement and the session, so that
+/// decoding can run on another thread.
 pub(super) struct Decoder {
-    /// The type of each parameter, with the type that the client sees if that is a different one.
+    /// For each parameter, its internal type, and the type that is reported to the client if the two differ.
     pub types: Vec<(DataType, Option<CatalogType>)>,
     pub style: Style,
     pub encoding: Encoding,

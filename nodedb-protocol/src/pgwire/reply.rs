@@ -9,7 +9,7 @@ use nodedb_types::text::encoding::Encoding;
 
 use super::frame::Format;
 
-/// Writes one message: kind, length, and the body that `body` puts.
+/// Writes one pgwire message: the type byte `kind`, the length, and then the content that the closure `body` appends.
 pub fn message(out: &mut BytesMut, kind: u8, body: impl FnOnce(&mut BytesMut)) {
     out.put_u8(kind);
     let at = out.len();

@@ -34,8 +34,8 @@ impl From<End> for Stop {
     }
 }
 
-/// Awaits `work`, or fails if the client disconnects first. Pending notices are sent to the client whenever `work` waits or
-/// yields.
+/// Awaits `work`, or fails if the client disconnects first. Each time `work` is suspended, pending notices are sent to the
+/// client.
 pub(super) async fn watched<T>(
     socket: &mut Socket,
     mut work: Pin<&mut impl Future<Output = T>>,
@@ -102,7 +102,8 @@ pub(super) async fn show(
     Ok(())
 }
 
-/// Ends the connection if a query has terminated its own session, so that the query is not reported as complete.
+/// Fails, ending the connection, if a query has terminated its own session. This keeps the query from being reported as
+/// complete.
 pub(super) fn check_alive(session: &Session, tag: &Tag) -> Result<(), End> {
     match matches!(tag, Tag::Rows(_)) && session.cancel().is_terminated() {
         true => Err(End::Broken(

@@ -23,7 +23,8 @@ pub enum Run {
     Items(Kind, items::Function),
 }
 
-/// The marker that a key operation returns instead of a reply when a Redis value has too many items to read at once.
+/// The marker that a Redis command's key operation returns in place of a reply. It means that the value has too many items
+/// to read at once.
 pub const LARGE: &[u8] = &[0];
 
 /// The way in which the replies for a command's keys are combined into one reply.
@@ -318,7 +319,8 @@ impl KeyOperation for Step {
     }
 }
 
-/// Creates the 54000 error for a Redis command that would read too many items while it runs atomically with other commands.
+/// Creates the 54000 error for a Redis command that would read too many items. It applies only to a command that runs
+/// atomically with other commands.
 pub fn large() -> Failure {
     Failure::new(
         SqlState::ProgramLimitExceeded,

@@ -56,7 +56,7 @@ pub struct Client {
     pub(super) subscriber: Option<Subscriber>,
     /// The messages that the client's open transaction has published. They are delivered after the commit.
     pub(super) unsent: Vec<Delivery>,
-    /// Set while a command waits for a key.
+    /// The blocking Redis command that the client is waiting in, if any.
     pub(super) blocked: Option<Box<Blocked>>,
     memory: Memory,
 }
@@ -196,7 +196,8 @@ impl Client {
         !self.is_closing
     }
 
-    /// Runs a computation within the limits of a statement. One that turns out to be long is repeated on another thread.
+    /// Runs `work` under the same limits as a statement. If `work` turns out to take long, it is restarted on another
+    /// thread.
     pub(super) async fn compute<T: Send + 'static>(
         &mut self,
         work: impl Fn() -> Result<T, Failure> + Send + 'static,
@@ -210,7 +211,7 @@ impl Client {
         Ok(done)
     }
 
-    /// Waits until somebody ends the session.
+    /// Waits until the client's session is terminated.
     pub async fn terminated(&self) {
         match &self.session {
             Some(session) => session.cancel().clone().terminated().await,
@@ -243,7 +244,8 @@ impl Client {
         }
     }
 
-    /// Wakes the blocked clients that wait for a key which one of `commands` has written. The commands must be committed.
+    /// Wakes the blocked clients that are waiting for any key written by `commands`. The commands must already be
+    /// committed.
     pub(super) fn signal<'a>(
         &self,
         database: usize,
@@ -254,8 +256,8 @@ impl Client {
             .signal(database, commands);
     }
 
-    /// Reads the row of a key, leaving out the value if it is a string. The inner error is a reply for the client. Inside a
-    /// transaction this locks the key.
+    /// Reads the row that stores a Redis key. A string's value is left out. Inside a transaction, this also locks the key.
+    /// The inner `Err` is an error reply for the client.
     pub(super) async fn entry(
         &mut self,
         key: &Bytes,
@@ -292,7 +294,7 @@ impl Client {
         }
     }
 
-    /// Runs one Redis command on keys by itself, without grouping it with other requests. Returns its encoded reply.
+    /// Runs one Redis key command on its own, without grouping it with other requests. Returns the encoded reply.
     pub(super) async fn alone(&mut self, words: Vec<Bytes>) -> Result<Vec<u8>, Failure> {
         // Without tables nothing here waits, and a caller can have very many keys.
         tokio::task::coop::consume_budget().await;
@@ -313,7 +315,7 @@ impl Client {
         Ok(out)
     }
 
-    /// Runs a Redis command on keys, and returns its encoded reply for use inside a larger reply. The returned bytes are
+    /// Runs a Redis key command, and returns its encoded reply for use inside a larger reply. The returned bytes are
     /// charged to the client's memory.
     pub(super) async fn part(&mut self, words: Vec<Bytes>) -> Result<Vec<u8>, Failure> {
         let before = self.memory.get(Held::Parts);
@@ -332,7 +334,7 @@ impl Client {
         run.await
     }
 
-    /// Runs several short Redis commands on keys together. Fails if one of them replies with an error.
+    /// Runs several short Redis key commands together. Fails if one of them replies with an error.
     pub(super) async fn all(&mut self, commands: Vec<Vec<Bytes>>) -> Result<(), Failure> {
         let units = commands.iter().map(|words| self.unit(&words[..], true));
         let units: Option<Vec<Unit>> = units.collect();

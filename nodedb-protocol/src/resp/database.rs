@@ -194,8 +194,9 @@ impl Databases {
         Ok(each.collect())
     }
 
-    /// Runs Redis commands that each write one key, and returns the result of each. They succeed or fail independently.
-    /// Commands on the same key keep their order. `found` holds the outcomes of any that have already run in a batch.
+    /// Runs Redis commands that each write one key, and returns the result of each. The commands succeed or fail
+    /// independently, and those on the same key keep their order. `found` holds the outcomes of the commands that have
+    /// already run in a batch.
     pub async fn run_apart(
         &mut self,
         session: &mut Session,
@@ -292,8 +293,8 @@ impl Databases {
         Ok(bytes.map_or(0, |bytes| u64::from_le_bytes(*bytes)))
     }
 
-    /// Reads the row of a key, leaving out the value if it is a string. The inner error is a reply for the client. Inside a
-    /// transaction this locks the key.
+    /// Reads the row that stores a Redis key. A string's value is left out. Inside a transaction, this also locks the key.
+    /// The inner `Err` is an error reply for the client.
     pub async fn entry(
         &mut self,
         session: &mut Session,

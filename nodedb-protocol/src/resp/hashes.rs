@@ -95,7 +95,8 @@ pub fn delete(keys: &mut Keys<'_>, call: &Call) -> Answer {
     Ok(Reply::Integer(gone))
 }
 
-/// Removes the items that the command lists after its key. Returns how many of them existed.
+/// Removes the hash fields, set members or sorted set members that a Redis command lists after its key. Returns how many of
+/// them existed.
 pub fn remove(
     keys: &mut Keys<'_>,
     table: usize,

@@ -30,7 +30,7 @@ use ring::digest::{SHA256, digest};
 use super::items::Item;
 use super::reply::Reply;
 
-/// The position of the table of Redis keys in the list of tables that a key operation accesses.
+/// The index of the keys table (one row per Redis key) among the tables that a key operation accesses.
 pub const KEYS: usize = 0;
 pub const ITEMS: usize = 1;
 pub const SCORES: usize = 2;
@@ -114,8 +114,8 @@ pub struct Entry {
     /// The id that links a Redis key to the rows that store its items, such as hash fields or list elements.
     pub id: i64,
     pub length: i64,
-    /// For a list, the position of its first element. For a sorted set, the number of members whose names are too long to
-    /// be stored in full in a primary key.
+    /// For a Redis list, the position of its first element. For a sorted set, the number of members whose names are
+    /// shortened in their rows' primary keys because they are too long.
     pub first: i64,
     /// The time at which the key expires, in microseconds since 1970.
     pub expires_us: Option<i64>,
@@ -137,8 +137,8 @@ impl Halt {
         Halt::Error(Reply::error(text))
     }
 
-    /// Returns the error reply of a Redis command that ended early, for code outside of a key operation. Any variant other
-    /// than `Error` becomes an internal error.
+    /// Returns the error reply that ended a Redis command early. Call it outside of key operations, where only the `Error`
+    /// variant can occur; any other variant becomes an internal error.
     pub fn into_reply(self) -> Result<Reply, Failure> {
         match self {
             Halt::Error(error) => Ok(error),
@@ -252,7 +252,7 @@ fn shortened(item: &[u8]) -> Option<Vec<u8>> {
     })
 }
 
-/// Whether an item's name is so long that the primary key of its row holds only a shortened form.
+/// Whether the name of a Redis item, such as a hash field, is too long to be stored in full in its row's primary key.
 pub fn is_shortened(item: &[u8]) -> bool {
     item.len() > SHORT_MAX
 }
@@ -347,7 +347,8 @@ impl<'a> Keys<'a> {
         Ok(())
     }
 
-    /// Stores a string under a key, and drops the items of the value `old` that it replaces.
+    /// Stores the string `entry` under the Redis key `name`. If the previous value `old` had items, such as hash fields,
+    /// they are dropped.
     pub fn replace(&mut self, name: &[u8], old: Option<&Entry>, entry: &Entry) -> Answer<()> {
         self.drop_items(name, old)?;
         self.save(name, entry)
@@ -379,8 +380,8 @@ impl<'a> Keys<'a> {
         Ok(self.rows.put(DROPPED, &bytes, Some(row))?)
     }
 
-    /// Creates the key row for a new, empty hash, list or other value with items. `seed` becomes the value's id, and must
-    /// differ for each command.
+    /// Creates the row of a Redis key that holds a new, empty container value, such as a hash or a list. `seed` becomes the
+    /// value's id, and must differ for each command.
     pub fn new_entry(&self, kind: Kind, seed: u64) -> Entry {
         Entry {
             kind,
@@ -401,7 +402,8 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Announces the items that a command will access, so that they are prefetched together.
+    /// Declares the items (such as hash fields) that a Redis command will access, so that their rows are prefetched
+    /// together.
     pub fn expect<'i>(
         &mut self,
         table: usize,
@@ -569,7 +571,8 @@ fn too_big<T>(failure: Failure) -> Answer<T> {
     }
 }
 
-/// Encodes the position of a list element as its item name. The bytes sort in the same order as the positions.
+/// Encodes the position of a Redis list element as the name under which the element is stored. The bytes sort in the same
+/// order as the positions.
 pub fn position(at: i64) -> [u8; 8] {
     ((at as u64) ^ (1 << 63)).to_be_bytes()
 }

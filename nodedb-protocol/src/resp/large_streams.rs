@@ -43,8 +43,8 @@ async fn find(client: &mut Client, key: &Bytes) -> Result<Result<Option<Entry>, 
     })
 }
 
-/// Reads a range of a Redis stream's entries. `stream` is the row of its key. No transaction is needed: the entries still
-/// exist even if the key was deleted after that row was read.
+/// Reads a range of entries from a Redis stream. `stream` is the row of the stream's key. No transaction is needed, because
+/// the entries remain readable even if the key has been deleted since `stream` was read.
 pub async fn read(
     client: &mut Client,
     key: &Bytes,

@@ -15,15 +15,16 @@ const WORD_BYTES: usize = 128;
 pub enum Held {
     /// Requests that are being answered, or that wait behind a blocked one.
     Requests,
-    /// Watched keys, and the commands since `MULTI`.
+    /// The client's watched keys, and the commands that it has queued since `MULTI`.
     Transaction,
     /// The parts of a reply that is not complete.
     Parts,
-    /// Complete replies that wait for those of later requests.
+    /// Finished replies that are held until the replies to later requests are ready.
     Replies,
 }
 
-/// The memory accounting of one Redis client. All categories together count as one buffer.
+/// Tracks the memory that one Redis client holds, by category. The total is charged to the node's memory budget as a single
+/// buffer.
 pub struct Memory {
     counted: Counted,
     bytes: [usize; 4],
@@ -37,8 +38,8 @@ impl Memory {
         }
     }
 
-    /// Sets the number of bytes that the client holds in one category. Fails with 53200 at the limit. The client's memory
-    /// is then no longer counted, so the caller must end the connection.
+    /// Sets the number of bytes that the client holds in one category. Fails with 53200 at the memory limit. After a
+    /// failure the client's memory is no longer counted, so the caller must end the connection.
     pub fn set(&mut self, kind: Held, bytes: usize) -> Result<()> {
         if std::mem::replace(&mut self.bytes[kind as usize], bytes) == bytes {
             return Ok(());
@@ -46,7 +47,8 @@ impl Memory {
         self.counted.resize(self.bytes.iter().sum())
     }
 
-    /// Moves the memory to the share of another role. It is counted there from its next change on.
+    /// Charges the client's memory to another role's share, `buffers`. The new charge begins the next time that the amount
+    /// changes.
     pub fn move_to(&mut self, buffers: &Arc<Buffers>) {
         self.counted = Counted::bounded(buffers);
     }

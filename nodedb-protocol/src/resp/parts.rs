@@ -106,7 +106,7 @@ fn refused(error: Vec<u8>, has_written: bool) -> Result<Reply> {
     ))
 }
 
-/// Runs a command as a transaction, because it writes more than a core can do in one step.
+/// Runs a Redis command as a transaction. Use it for a command that writes more than a core can write in one step.
 pub async fn as_transaction(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     together::run(client, words, true, |client, words| {
         async { Ok(Reply::Raw(client.alone(words.to_vec()).await?.into())) }.boxed_local()

@@ -80,7 +80,8 @@ struct Backlog {
     is_closed: bool,
 }
 
-/// A message for one subscriber. Inside `MULTI` it is sent after the commit.
+/// A published Redis message, addressed to one subscriber. A message that is published inside `MULTI` is delivered after
+/// the commit.
 pub struct Delivery(Arc<Mailbox>, Message);
 
 /// The subscriptions of one connection. They end when this is dropped.

@@ -47,7 +47,7 @@ pub enum Query {
     /// The number of keys, and of keys with an expiry time.
     CountKeys,
     AllKeys,
-    /// The first `$1` keys with their types.
+    /// Reads the first `$1` Redis keys, with their types.
     FirstKeys,
     /// Reads the next `$1` keys after the key `$2`, with their types.
     NextKeys,
@@ -60,13 +60,13 @@ pub enum Query {
     Entries {
         descends: bool,
     },
-    /// Reads the id and the length of the sorted set `$1`. Also reads how many of its member names are too long to be
-    /// stored in full in a primary key.
+    /// Reads the id and the length of the sorted set `$1`. Also reads the number of members whose names are too long for a
+    /// primary key and are shortened there.
     SortedSet,
     /// Reads members of the sorted set with the key `$1` and the id `$2`.
     Members(Output, Filter),
-    /// Reads up to `$1` keys, with their ids, that were deleted at least a minute ago. During that minute, commands may
-    /// still read their items.
+    /// Reads up to `$1` Redis keys, with their ids, that were deleted at least a minute ago. The delay lets running
+    /// commands still read the items of a deleted key.
     DroppedKeys,
     /// Deletes the rows with the key `$1` and the id `$2`.
     DeleteKey(Table),

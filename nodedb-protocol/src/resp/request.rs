@@ -21,8 +21,8 @@ pub const UNKNOWN: Limits = Limits {
     words: 10,
     bytes: 16 << 10,
 };
-/// The request limits for an authenticated client. An argument may be slightly longer than the largest value, so that the
-/// command refuses it and not the parser.
+/// The request limits for an authenticated Redis client. An argument may slightly exceed the maximum size of a value, so
+/// that the error comes from the command instead of the parser.
 pub const KNOWN: Limits = Limits {
     words: 1 << 20,
     bytes: REQUEST_BYTES_MAX,

@@ -22,8 +22,8 @@ const CURSORS_MAX: u64 = 10_000;
 const COUNT: i64 = 10;
 const COUNT_MAX: i64 = 10_000;
 
-/// The positions at which `SCAN` cursors resume. A cursor represents a key, so only connections of the role that received
-/// it can use it.
+/// Stores the position at which each Redis `SCAN` cursor resumes. A cursor stands for a key name, so only the role that
+/// received the cursor can use it.
 #[derive(Default)]
 pub struct Cursors(Mutex<Positions>);
 

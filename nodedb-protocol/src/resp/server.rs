@@ -40,7 +40,8 @@ const OTHERS: &[(&str, i32)] = &[
     ("watch", -2),
 ];
 
-/// Returns the Redis commands that are neither key operations nor in [`multi_key`], each with its arity.
+/// Returns the name and arity of each remaining Redis command: those that are not key operations and not listed in
+/// [`multi_key`].
 pub fn others() -> impl Iterator<Item = &'static (&'static str, i32)> {
     OTHERS
         .iter()

@@ -14,7 +14,7 @@ use crate::shared::Listening;
 pub(super) struct Shared {
     /// The cursors of `SCAN`.
     pub scans: Cursors,
-    /// The keys that clients `WATCH` and that did not exist at that time.
+    /// The registry of watched Redis keys that did not exist when a client ran `WATCH` on them.
     pub watches: Arc<Watches>,
     /// The clients that wait in blocking commands.
     pub waiters: Arc<Waiters>,

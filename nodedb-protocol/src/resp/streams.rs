@@ -24,7 +24,7 @@ fn id_of(ms: u64, sequence: u64) -> Id {
     Id::from(ms) << 64 | Id::from(sequence)
 }
 
-/// Decodes the id of a stream entry from its item name.
+/// Decodes the id of a Redis stream entry from the bytes under which the entry is stored.
 pub fn decode_id(bytes: &[u8]) -> Id {
     bytes.try_into().map_or(0, Id::from_be_bytes)
 }

@@ -15,8 +15,8 @@ enum Expiry {
     At(i64),
 }
 
-/// Parses the expiry argument at position `at` into microseconds since 1970. `unit` is the number of milliseconds per unit
-/// of the argument. If `now_ms` is given, the argument is relative to that time.
+/// Parses the expiry time in a Redis command's argument at position `at`. Returns microseconds since 1970. `unit` is the
+/// argument's unit in milliseconds, such as 1000 for seconds. If `now_ms` is given, the argument is relative to that time.
 pub fn moment(call: &Call, at: usize, unit: i64, now_ms: Option<i64>) -> Answer<i64> {
     let given = integer(call.word(at))?;
     let ms = given.checked_mul(unit);

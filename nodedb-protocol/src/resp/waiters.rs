@@ -61,8 +61,8 @@ impl Waiters {
         waiter
     }
 
-    /// Wakes the blocked clients that wait for a key to which `commands` may have added an item. Call it after the commands
-    /// have committed.
+    /// Wakes the blocked clients that are waiting for any key that `commands` may have added an item to. Call it after the
+    /// commands have committed.
     pub(super) fn signal<'a>(
         &self,
         database: usize,

@@ -51,8 +51,8 @@ impl Watches {
         }
     }
 
-    /// Wraps a key operation so that it records its writes to `key`. This is done only if a client began to watch the key
-    /// while it did not exist. Otherwise the operation is returned unchanged.
+    /// Wraps a key operation so that its writes to `key` are recorded for `WATCH`. Returns the operation unchanged unless a
+    /// client is watching `key` and the key did not exist when the watch began.
     pub(super) fn observed(
         &self,
         database: usize,

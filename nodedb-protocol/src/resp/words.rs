@@ -29,8 +29,8 @@ impl Seeds {
     }
 }
 
-/// A Redis request with its context, such as the protocol version and a unique seed. Its outcome depends only on this and
-/// on the stored rows.
+/// A Redis request with its context, such as the protocol version and a unique number (`seed`). The request's outcome
+/// depends only on this struct and the stored rows.
 #[derive(Clone, Debug)]
 pub struct Call {
     /// The words of the request: the command name, followed by its arguments.
@@ -38,8 +38,8 @@ pub struct Call {
     pub version: Version,
     /// A number that is different for each request.
     pub seed: u64,
-    /// Whether the command takes effect atomically with other commands. If it has too many items, it then fails instead of
-    /// being run separately.
+    /// Whether the command takes effect atomically with other commands. Such a command cannot be run separately, so it
+    /// fails if it has too many items for one key operation.
     pub is_together: bool,
     /// Whether this call handles one key of a multi-key command that must write all its keys or none.
     pub is_part: bool,

@@ -19,7 +19,8 @@ pub fn parse(written: &str, to: &DataType) -> Result<Value> {
     }
 }
 
-/// Creates the 22000 error for a type that would lose a part (`lost`) of the text `written`.
+/// Creates the 22000 error for an imported value that its column's type would round or truncate. `written` is the value's
+/// text, and `lost` names the part that would be lost.
 pub(super) fn changed(type_name: &str, lost: &str, written: &str) -> Failure {
     let shown: String = written.chars().take(SHOWN_MAX).collect();
     let message = format!("type {type_name} cannot hold {lost} of \"{shown}\"");
@@ -37,8 +38,8 @@ pub fn may_change(to: &DataType) -> bool {
     }
 }
 
-/// Fails like [`parse`] if the type would round or truncate the text. It is for text that other code casts later, so
-/// malformed text is left for that code to report.
+/// Fails like [`parse`] if the type `to` would round or truncate the text. Malformed text is not an error here, because the
+/// code that casts the text later reports it.
 pub fn check(written: &str, to: &DataType) -> Result<()> {
     // `now` and its like are not supported here, and the other reader may take them.
     let refusals = [SqlState::DataException, SqlState::FeatureNotSupported];

@@ -23,7 +23,7 @@ const EXACT_DIGITS_MAX: usize = 15;
 /// The syntactic form of a value in a text file: a CSV field, or a kind of JSON value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Written {
-    /// A field of CSV, which may mean any type.
+    /// A CSV field. Its text may represent a value of any type.
     Field,
     /// A JSON string.
     String,

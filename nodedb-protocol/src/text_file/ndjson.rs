@@ -88,8 +88,8 @@ pub fn text_of<'a>(written: &'a str, data_type: &DataType) -> Result<Option<Cow<
     }))
 }
 
-/// Checks a JSON object for a document collection. Fails if a `declared` column would round or truncate the member that it
-/// stores.
+/// Checks a JSON object before it is imported into a document collection. Fails if a member belongs to a `declared` column
+/// whose type would round or truncate the member's value.
 pub fn check_document(object: &str, declared: &[(String, Shape)]) -> Result<()> {
     let is_cast = |of: &Shape| of.may_change() && !of.written_as().is_json();
     if !declared.iter().any(|(_, of)| is_cast(of)) {

@@ -168,8 +168,8 @@ pub fn in_row(number: usize, failure: &Failure) -> Failure {
     }
 }
 
-/// Finds the position in `others` of the column `names[at]`. For a duplicate name, its nth occurrence in `names` matches
-/// its nth occurrence in `others`.
+/// Finds the column name `names[at]` in `others`, and returns its position there. If a name is duplicated, its nth
+/// occurrence in `names` matches its nth occurrence in `others`.
 pub fn place_of(names: &[String], at: usize, others: &[String]) -> Option<usize> {
     let is_alike = |other: &String| *other == names[at];
     let before = names[..at].iter().filter(|name| is_alike(name)).count();

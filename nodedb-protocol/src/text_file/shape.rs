@@ -57,7 +57,7 @@ impl Shape {
         }
     }
 
-    /// Returns a `DataType` whose values have the same text syntax as those of this shape.
+    /// Returns a `DataType` that has the same text syntax as this column type.
     pub fn written_as(&self) -> DataType {
         match self {
             Shape::Plain(of) => *of,

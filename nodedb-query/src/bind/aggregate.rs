@@ -100,9 +100,9 @@ fn is_written_as(argument: &Expr, e: &Expr, kind: AggregateKind) -> bool {
         }
 }
 
-/// Whether a call with a spatial aggregate's name means the scalar function of that name, which takes two shapes or an
-/// array. Only the call's syntax is examined. Other array arguments, which cannot contain an aggregate, are recognized
-/// later by their type.
+/// Whether a call means the scalar spatial function instead of the aggregate of the same name. The scalar function takes
+/// two shapes or an array. Only the call's syntax is examined here. An array argument that the syntax does not reveal
+/// cannot contain an aggregate, and is recognized later by its type.
 pub(super) fn is_plain_call(aggregate: &Aggregate, call: &ast::Function) -> bool {
     let (AggregateKind::Shapes(_), ast::FunctionArguments::List(list)) =
         (aggregate.kind, &call.args)
@@ -270,7 +270,7 @@ impl Binder<'_> {
         Ok(Some(keys))
     }
 
-    /// `GROUPING(keys)`: a bit per key, set where the row's grouping set leaves the key out.
+    /// Binds `GROUPING(keys)`. Its result has one bit per key, which is set if the row's grouping set omits that key.
     pub(super) fn grouping_call(&mut self, call: &ast::Function) -> Result<Expr> {
         let span = call.name.span();
         let Some(grouping) = self.levels.current.grouping.take() else {
@@ -388,8 +388,8 @@ impl Binder<'_> {
         })
     }
 
-    /// Binds the arguments of an aggregate call and resolves its result type. `grouping` is unset meanwhile, so that a
-    /// nested aggregate is refused.
+    /// Binds the arguments of an aggregate call and resolves its result type. The query's list of aggregates (`grouping`)
+    /// is unset during this call, so that a nested aggregate is refused.
     pub(super) fn aggregate_parts(
         &mut self,
         name: &str,

@@ -20,8 +20,8 @@ use sqlparser::ast;
 use super::name::Scope;
 use super::state::Statement;
 
-/// Returns whether an `ASOF JOIN` is a left or an inner join. The kind is read from `condition`, the internal
-/// `MATCH_CONDITION` that encodes it for the SQL parser.
+/// Returns the join kind, left or inner, of an `ASOF JOIN`. `condition` is the internal `MATCH_CONDITION` clause that
+/// carries the kind through the SQL parser.
 pub(super) fn kind(condition: &ast::Expr) -> Result<JoinKind> {
     if let Some(is_left) = nodedb_sql::extension::is_left_asof(condition) {
         return Ok(if is_left {

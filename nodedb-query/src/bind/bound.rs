@@ -76,8 +76,8 @@ impl Bound {
         self.shows_row_counts
     }
 
-    /// Whether row policies or a security barrier view hide rows from the statement's role. Information about the rows that
-    /// its scans examined must then stay secret.
+    /// Whether row policies or a security barrier view hide rows from the statement's role. If so, information about the
+    /// rows that the statement scanned must not be revealed.
     pub fn hides_rows(&self) -> bool {
         self.hides_rows
     }
@@ -87,7 +87,8 @@ impl Bound {
         self.view.as_ref()
     }
 
-    /// The owners of the tables, views and routines that the statement uses, each with the name of one such object.
+    /// Returns the roles that own the tables, views and routines used by the statement. Each role comes with the name of
+    /// one such object that it owns.
     pub fn owners(
         &self,
     ) -> impl Iterator<Item = (nodedb_types::RoleId, &nodedb_types::RelationName)> {
@@ -193,7 +194,8 @@ impl Bound {
         }
     }
 
-    /// Wraps the rows that the statement's part `at` returned as a table for [`Environment::written`].
+    /// Wraps the rows returned by the statement's part `at`, such as a write in `WITH`, in a virtual table. The table is
+    /// meant for [`Environment::written`].
     pub fn written(&self, at: usize, rows: Vec<RecordBatch>) -> Result<Arc<dyn VirtualTable>> {
         match &self.template {
             Template::Parts(parts, _) if at < parts.len() => Ok(parts[at].with_rows(rows)),
@@ -234,11 +236,12 @@ impl Template {
 }
 
 impl Bound {
-    /// Returns a direct request for one row by primary key, if the statement needs no plan. The statement must have no
-    /// other filter, and may select only columns whose values are the same in storage and in Arrow. The request returns the
-    /// same rows as the plan would, with the columns of [`Bound::columns`].
+    /// Returns a request that reads one row by primary key without a plan, or `None` if the statement needs a plan. To
+    /// qualify, the statement must filter only by the key. It must also select only columns whose values are the same in
+    /// storage and in Arrow.
     ///
-    /// `key_seed` and `shards` are as in [`Environment`].
+    /// The request returns the same rows as the plan would, with the columns of [`Bound::columns`]. `key_seed` and `shards`
+    /// are as in [`Environment`].
     pub fn row_read(
         &self,
         parameters: &[Value],

@@ -15,7 +15,7 @@ use super::Binder;
 use super::record::call;
 use super::state::Statement;
 
-/// The collation that the binder has derived for an expression. The default collation has no value of this type.
+/// A non-default collation that the binder has derived for an expression. This type cannot represent the default collation.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Collation {
     Implicit(String),
@@ -51,17 +51,17 @@ fn with_name(
     )
 }
 
-/// Whether an expression is a collation key.
+/// Whether an expression is a call that computes a collation key, the sortable form of a text.
 pub(super) fn is_key(e: &Expr) -> bool {
     matches!(e, Expr::Call { function, .. } if function.name == KEY.name)
 }
 
-/// Wraps an expression that yields a collation key in a call that recovers the text.
+/// Builds a call that converts the collation key `key` back to the original text.
 pub(super) fn text_of_key(key: Expr) -> Expr {
     call(&TEXT_OF_KEY, vec![key], DataType::Text(None))
 }
 
-/// `e COLLATE name`.
+/// Binds the expression `e COLLATE name`.
 pub(super) fn collate(
     binder: &mut Binder<'_>,
     e: &ast::Expr,
@@ -106,7 +106,8 @@ pub(super) fn inherit<'e>(
         .extend(found.map(|found| (id, found)));
 }
 
-/// Records the collation of the new column `id`, derived from the two columns whose values it holds.
+/// Records the collation of the new column `id`, which combines the values of the two columns `from`. The collation is
+/// derived from theirs.
 pub(super) fn unite(statement: &mut Statement, id: ColumnId, from: [ColumnId; 2]) {
     inherit(
         statement,

@@ -14,7 +14,8 @@ use crate::catalog_tables::{DefinitionBinder, Lookup, ObjectLiteral, Snapshot};
 use crate::context::BindContext;
 
 impl BindContext<'_> {
-    /// Returns the catalog snapshot and session from which the rows of the system catalog tables are built.
+    /// Returns the catalog snapshot together with the session's state. The rows of the system catalog tables are built from
+    /// it.
     pub(super) fn snapshot(&self) -> Snapshot {
         Snapshot {
             catalog: self.catalog.clone(),
@@ -34,8 +35,9 @@ impl BindContext<'_> {
         literal.oid(&self.snapshot(), &Arc::default())
     }
 
-    /// Rewrites a literal so that it names the same object under the search path `to` as it does under `from`. Returns
-    /// `None` if the literal needs no change or names no object.
+    /// Rewrites an object literal such as `'t'::regclass` for a change of search path. Under the path `to`, the result
+    /// names the object that the original names under `from`. Returns `None` if the literal needs no change or names no
+    /// object.
     pub fn respelled_literal(
         &self,
         literal: &ObjectLiteral,

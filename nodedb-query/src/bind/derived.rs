@@ -31,8 +31,8 @@ impl Derived {
         changed.map(|(at, _)| *at).collect()
     }
 
-    /// Returns the positions of the generated columns whose expressions test all fields of the composite type `type_oid`
-    /// for NULL.
+    /// Returns the positions of the generated columns that apply a NULL test to a whole value of the composite type
+    /// `type_oid`. Such a test reads all fields of the value.
     pub fn testing_all_fields(&self, type_oid: u32) -> Vec<usize> {
         let tests = |e: &Expr| {
             matches!(e, Expr::Call { function, arguments, .. }
@@ -100,7 +100,7 @@ impl RowRules {
         Ok(RowRules(all))
     }
 
-    /// Returns the rules that check a domain's constraints and have changed since `before`.
+    /// Returns the row rules that contain a domain check and whose bound expression has changed since `before`.
     pub fn with_other_domains(&self, before: &RowRules) -> Vec<RowRule> {
         let tests_domain = |e: &Expr| matches!(e, Expr::Call { function, .. } if function.name == DOMAIN_CHECK.name);
         let changed = self

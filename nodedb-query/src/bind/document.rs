@@ -60,8 +60,8 @@ pub(super) fn field(of: Expr, steps: &[String]) -> Result<Expr> {
     })
 }
 
-/// Rewrites `value`, which is assigned to the document field `own`, so that reading the field's old value with the wrong
-/// type is an error instead of NULL. So `SET n = n + 1` does not erase a text value.
+/// Makes an assignment to the document field `own` strict about the field's old value. Wherever `value` reads that field, a
+/// value of the wrong type raises an error instead of giving NULL. So `SET n = n + 1` does not erase a text value.
 pub(super) fn strict_in(value: Expr, own: &Expr) -> Result<Expr> {
     let strict = function(READ_OWN)?;
     Ok(value.replace(&|part| match part {
@@ -322,7 +322,8 @@ pub(super) fn beside_field(binder: &mut Binder<'_>, l: Expr, r: Expr) -> Result<
     }
 }
 
-/// Binds a comparison with a document field. A value of a different JSON type is neither smaller nor greater.
+/// Binds a comparison in which an operand is a document field. If the field's JSON type differs from the other operand's,
+/// the field is neither less nor greater than that operand.
 pub(super) fn compare_field(
     binder: &mut Binder<'_>,
     op: CompareOp,

@@ -35,9 +35,9 @@ pub(super) struct Cte {
 pub(super) enum CteBody {
     Query(Arc<ast::Query>),
     Recursive(Arc<ast::Query>),
-    /// A recursive CTE that is currently being bound, as seen from outside its recursive term.
+    /// A recursive CTE that is still being bound. A reference to it from outside its recursive term is an error.
     Unfinished,
-    /// A recursive CTE as seen from inside its recursive term: the working table.
+    /// The working table of a recursive CTE. References inside the CTE's recursive term read this table.
     Working(String, Vec<(String, DataType)>),
     /// A CTE that reads the result of an earlier part of the statement, such as a write in `WITH`. Holds the index of that
     /// part.

@@ -149,7 +149,7 @@ fn bounds(condition: &Expr, time: &Expr) -> [Vec<(CompareOp, Expr)>; 2] {
     [start, end]
 }
 
-/// A call of `time_bucket_gapfill`, `locf` or `interpolate`; `None` for another function.
+/// Binds a call of `time_bucket_gapfill`, `locf` or `interpolate`. Returns `None` for any other function.
 pub(super) fn call(
     binder: &mut Binder<'_>,
     name: &str,

@@ -443,7 +443,7 @@ fn of_current_version(
     })))
 }
 
-/// `diff(table, from, to)`: the rows that differ between two moments.
+/// Binds the table function `diff(table, from, to)`, which returns the rows that differ between two points in time.
 pub(super) fn diff(
     binder: &mut Binder<'_>,
     arguments: &[ast::FunctionArg],

@@ -41,7 +41,8 @@ const BUCKETS: [&str; 3] = ["time_bucket", "date_bin", "date_trunc"];
 pub struct Incremental {
     /// The tables that the query reads, in the order of [`View::reads`].
     pub sources: Vec<Arc<Collection>>,
-    /// The positions and types of the view's key columns, by which its rows are recomputed.
+    /// The positions and types of the incremental view's key columns. The view is maintained by recomputing the rows that
+    /// have certain values in these columns.
     pub keys: Vec<(usize, Element)>,
     /// The view's key columns that group a source column into buckets.
     pub buckets: Vec<Bucket>,
@@ -56,8 +57,8 @@ pub struct Incremental {
     _types: Vec<Pin>,
 }
 
-/// A column of an incremental view that groups a source column into buckets. It holds the start of the bucket, or the
-/// source value itself.
+/// A column of an incremental view that divides the values of a source column into buckets. Its value is the start of the
+/// bucket, or the unchanged source value.
 #[derive(Clone)]
 pub struct Bucket {
     pub column: usize,
@@ -137,25 +138,27 @@ impl Incremental {
         }
     }
 
-    /// Returns the number of scans of `source` in the query, or of all sources if it is `None`.
+    /// Returns how many times the view's query scans the source table at position `source`. For `None`, returns the total
+    /// for all source tables.
     pub fn scans_of(&self, source: Option<usize>) -> usize {
         let is_it = |(_, own): &&(Scan, usize)| source.is_none_or(|source| source == *own);
         self.scans.iter().filter(is_it).count()
     }
 
-    /// Returns the columns of a batch of row images (old and new versions of changed rows) from `source`. They are the
-    /// table's columns, plus a boolean that is true for exactly one image of each change event.
+    /// Returns the columns of a batch that holds the old and new versions (images) of changed rows from `source`. These are
+    /// the table's columns followed by a boolean. The boolean is true for exactly one image of each change event.
     pub fn image_columns(source: &Collection) -> Vec<(String, DataType)> {
         let own = source.columns.iter();
         let own = own.map(|column| (column.name.clone(), column.data_type.unrounded()));
         own.chain([(String::new(), DataType::Bool)]).collect()
     }
 
-    /// Plans queries that find the [`Incremental::keys`] of all view rows that differ between two states. They may also
-    /// return extra keys. Returns `None` if too many queries would be needed.
+    /// Plans queries that find which rows of an incremental view are affected by changes to its source tables. The queries
+    /// return the [`Incremental::keys`] of all affected rows, and possibly of other rows. Returns `None` if too many
+    /// queries would be needed.
     ///
-    /// `images` holds, for each source, the old and new versions of all rows that changed between the two states. The
-    /// queries must read the later state. The images may be passed in several parts only if the view has a single scan.
+    /// `images` holds, for each source table, the old and new versions of all changed rows. The queries must read the state
+    /// after the changes. The images may be split over several calls only if the view has a single scan.
     pub fn affected_keys(
         &self,
         images: &[RecordBatch],

@@ -54,8 +54,8 @@ pub(super) fn locking_subquery(binder: &mut Binder<'_>, query: &ast::Query) -> R
     })
 }
 
-/// Records which rows of a scanned table the role may lock, in case a locking clause applies to the scan. This is
-/// decided early, while the binder still knows the owner of any enclosing view.
+/// Records which rows of a scanned table the role may lock, in case a locking clause applies to the scan. This must happen
+/// when the scan is bound, because only then does the binder know the owner of any enclosing view.
 pub(super) fn note_lockable_table(binder: &mut Binder<'_>, scan: &Scan) -> Result<()> {
     let table = &scan.collection;
     let mut lockable = binder.may_lock(table).map(|()| None);
@@ -87,8 +87,8 @@ pub(super) fn note_lockable_view(binder: &mut Binder<'_>, view: &View, rel: &mut
     }
 }
 
-/// Records the name of the `FROM` item that the scans of `rel` belong to, for the `OF` list of a locking clause. `None`
-/// means a `WITH` query.
+/// Records that the scans of `rel` belong to the `FROM` item `name`, so that `FOR UPDATE OF name` can find them. `name` is
+/// `None` for a `WITH` query.
 pub(super) fn note_name(statement: &mut Statement, rel: &mut Rel, name: Option<&str>) {
     if statement.effects.locks_rows {
         let names = &mut statement.effects.lock_names;

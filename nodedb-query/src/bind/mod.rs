@@ -291,7 +291,7 @@ fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<
 /// What an expression or a column of a bound statement takes with what holds it, bytes, about.
 const PART_BYTES: usize = 256;
 
-/// The state of binding one statement or definition. The module's header describes the parts.
+/// The state that is used while one statement or stored definition is bound. The module documentation describes its parts.
 pub(crate) struct Binder<'a> {
     context: &'a BindContext<'a>,
     statement: Statement,
@@ -567,7 +567,7 @@ fn common_type_of<'e>(
     }
 }
 
-/// The type of an expression, `None` while it has none.
+/// Returns the type of an expression, or `None` if the type has not been resolved yet.
 pub(crate) fn type_of(e: &Expr) -> Option<DataType> {
     (!e.is_unknown()).then(|| e.data_type())
 }

@@ -57,8 +57,8 @@ pub(super) struct Scope {
 #[derive(Clone, Debug)]
 pub(super) struct MergedColumn {
     pub column: NamedColumn,
-    /// The index, within the scope, of the join's first relation. `*` lists the merged column before that relation's
-    /// columns.
+    /// The index in the scope of the join's first relation. In the expansion of `*`, the merged column comes before that
+    /// relation's columns.
     pub before: usize,
 }
 

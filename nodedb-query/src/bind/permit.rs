@@ -56,14 +56,17 @@ impl Relation {
     }
 }
 
-/// The reads whose column privileges are checked after binding, and the columns that the statement names.
+/// The information that the binder collects for checking column privileges afterwards: the relations to check, and the
+/// columns that the statement references.
 #[derive(Default)]
 pub(super) struct Permissions {
     readings: Vec<Reading>,
-    /// The columns that the statement names, in that order, while there are readings or `notes_names` is set. `None`: a
-    /// definition has named one.
+    /// The columns that the statement references, in binding order. They are recorded only if some relation needs a column
+    /// privilege check, or if `notes_names` is set. `None` marks a reference from a table's own definition, which needs no
+    /// privilege.
     pub named: Vec<Option<ColumnId>>,
-    /// Whether named columns are recorded even without readings, as for a write to a view or under row policies.
+    /// Whether column references are recorded even if no relation needs a column privilege check. It is set for a write to
+    /// a view or under row policies, for example.
     pub notes_names: bool,
 }
 
@@ -155,7 +158,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Binds an expression from a relation's own definition. The columns that it references need no privileges.
+    /// Runs `bind` to bind an expression from a relation's own definition. References to that relation's columns need no
+    /// privileges there.
     pub(super) fn defining<T>(
         &mut self,
         relation: &NamedRelation,

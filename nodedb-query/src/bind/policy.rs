@@ -186,8 +186,8 @@ pub(super) fn stored_policy(
     bound
 }
 
-/// Binds the condition of a row policy that is being created. Names in the condition are resolved as in the current
-/// statement, and the resolutions are recorded.
+/// Binds the condition of a row policy that is being created. Names are looked up as in the current statement, and the
+/// binder records what each name resolves to.
 pub(super) fn new_policy(
     binder: &mut Binder<'_>,
     collection: &Collection,
@@ -259,8 +259,8 @@ pub(super) fn system_table(
     Ok((under(rel, condition), relation))
 }
 
-/// Restricts the target of a write to the rows that the statement may change. Returns whether the statement also reads
-/// those rows.
+/// Restricts the target table of a write to the rows that the statement may change. Returns true if the statement also
+/// reads columns of that table.
 pub(super) fn guard_target(
     binder: &mut Binder<'_>,
     rel: &mut Rel,
@@ -299,9 +299,11 @@ pub(super) fn guard(rel: &mut Rel, scan: &Scan, allowed: &Expr) {
     });
 }
 
-/// Builds a test for the rows of a table that the role's row policies let it see. Returns `None` if it sees all rows. Fails
-/// with 0A000 if a policy depends on more than the row. With `time`, `now()` is the time at which each row is tested;
-/// otherwise it comes from `environment`.
+/// Builds a test of whether a table's row policies let the role see a row. Returns `None` if the role sees all rows. Fails
+/// with 0A000 if a policy depends on more than the row.
+///
+/// If `time` is given, `now()` in a policy is the time at which each row is tested. Otherwise `now()` comes from
+/// `environment`.
 pub fn rows_seen(
     collection: &Arc<Collection>,
     context: &BindContext<'_>,

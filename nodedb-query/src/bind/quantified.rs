@@ -15,8 +15,8 @@ use super::operator::{comparison, symbol, without_negation};
 use super::record::call;
 use super::{Binder, array, type_of};
 
-/// Extracts the array operand of `LIKE ANY` or `LIKE ALL`, together with `true` for `ANY`. The parser reads `ALL (…)` as a
-/// function call.
+/// Recognizes `LIKE ANY (array)` and `LIKE ALL (array)`. Returns the array, and a flag that is true for `ANY`. For `ALL`,
+/// `pattern` is a function call, because the parser reads `ALL (…)` as one.
 pub(super) fn quantifier(pattern: &ast::Expr, is_any: bool) -> Option<(&ast::Expr, bool)> {
     let ast::Expr::Function(ast::Function {
         name,
@@ -58,7 +58,7 @@ pub(super) fn written_scalars<'e>(e: &'e ast::Expr) -> Option<Cow<'e, [ast::Expr
     array::written_elements(e).filter(|_| !is_nested)
 }
 
-/// `left op ANY (right)` or `ALL`, where `right` is an array.
+/// Binds `left op ANY (right)` or `left op ALL (right)`, where `right` is an array.
 pub(super) fn over_elements(
     binder: &mut Binder<'_>,
     left: &ast::Expr,

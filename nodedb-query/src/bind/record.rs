@@ -33,7 +33,8 @@ pub(super) struct Rows {
     pub collations: std::collections::HashMap<ColumnId, super::collation::Collation>,
     /// Whether the statement uses a column with a non-default collation, or a `COLLATE` clause with a locale.
     pub has_collations: bool,
-    /// The user-defined types that a definition uses. They are collected while its names are resolved.
+    /// The user-defined types that a stored definition uses. They are collected while the names in the definition are
+    /// resolved.
     pub used: BTreeSet<RelationName>,
     /// Whether the expression being bound is part of a table's definition.
     pub is_in_definition: bool,
@@ -129,8 +130,8 @@ impl Binder<'_> {
     /// Rewrites a function call so that each argument that names a whole row becomes `t.*`. Returns `None` if there is no
     /// such argument.
     ///
-    /// If a document table is in scope, a bare name normally refers to a document field. But in a call such as
-    /// `to_jsonb(t)`, it refers to the row, whatever the table's engine.
+    /// This matters when a document table is in scope, because a bare name then normally means a document field. In a call
+    /// such as `to_jsonb(t)`, the name must mean the row for every table engine.
     pub(super) fn with_whole_rows(&self, call: &ast::Function) -> Option<ast::Expr> {
         use ast::{FunctionArg::Unnamed, FunctionArgExpr as Argument, FunctionArguments::List};
         let makes_json = || {
@@ -225,7 +226,7 @@ impl Binder<'_> {
         Ok(call(&ROW, arguments, DataType::Record(of)))
     }
 
-    /// `ROW(…)` and `(a, b)`. An item `t.*` or `(row).*` stands for its fields.
+    /// Binds a row constructor, `ROW(…)` or `(a, b)`. An item of the form `t.*` or `(row).*` expands to its fields.
     pub(super) fn row_constructor(&mut self, e: &ast::Expr) -> Result<Expr> {
         let items = match e {
             ast::Expr::Function(function) => self.plain_arguments(function)?,
@@ -336,7 +337,7 @@ impl Binder<'_> {
         self.anonymous_row(fields)
     }
 
-    /// `(row).name`.
+    /// Binds the field access `(row).name`.
     pub(super) fn row_field(&mut self, row: Expr, name: &str) -> Result<Expr> {
         let of = row.data_type();
         let DataType::Record(row_type) = of else {
@@ -366,7 +367,8 @@ impl Binder<'_> {
         Err(Failure::new(code, message))
     }
 
-    /// `(row).*`. As in PostgreSQL, the row is evaluated for each field.
+    /// Expands `(row).*` into the name and expression of each field. As in PostgreSQL, `row` is evaluated once for each
+    /// field.
     pub(super) fn row_fields(&mut self, row: Expr) -> Result<Vec<(String, Expr)>> {
         let Some(fields) = fields_of(&row) else {
             let message = match row.data_type() {
@@ -562,8 +564,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Fails if the whole row of an outer join's nullable side is used where no marker column can be added to detect a
-    /// missing match.
+    /// Fails if a whole-row reference to the nullable side of an outer join still lacks its marker column. The marker shows
+    /// whether the join found a match, and cannot be added in every position.
     pub(super) fn check_markers(&self) -> Result<()> {
         match self.statement.rows.markers.is_empty() {
             true => Ok(()),

@@ -56,7 +56,7 @@ pub(super) fn registry_of(statement: &Statement, e: &Expr) -> Option<Registry> {
     }
 }
 
-/// A cast to an object identifier type or to another type of the catalog.
+/// Binds a cast to an object identifier type such as `regclass`, or to another system catalog type such as `oid`.
 pub(super) fn registered_cast(binder: &mut Binder<'_>, e: &ast::Expr, name: &str) -> Result<Expr> {
     let bound = binder.expr(e)?;
     if let Some(registry) = Registry::named(name) {
@@ -144,10 +144,12 @@ fn is_defining(definition: &OptionalDefinition) -> bool {
     definition.is_row_expression() || definition.is_resolving() || definition.is_trigger_condition()
 }
 
-/// Converts a name or a number to an object identifier type such as `regclass`, where no cast is written on a literal.
+/// Converts a name or a number to an object identifier type such as `regclass`. Use it for every conversion except an
+/// explicit cast of a literal.
 ///
-/// The catalog finds the literals of a definition by their casts (C1). So a definition that is stored with resolved
-/// names gets the cast, and any other fails with 0A000.
+/// The catalog recognizes object names in a stored definition by their casts (C1). So if a name literal is part of a
+/// definition that is stored with resolved names, the cast is added to it. In any other definition, such a literal fails
+/// with 0A000.
 pub(super) fn registered(binder: &mut Binder<'_>, e: Expr, registry: Registry) -> Result<Expr> {
     let Expr::Unknown(Unknown::Text(name, position)) = &e else {
         return looked_up_as(binder, e, registry, true);
@@ -168,7 +170,7 @@ pub(super) fn registered(binder: &mut Binder<'_>, e: Expr, registry: Registry) -
 }
 
 /// Converts a name or a number to an object identifier type such as `regclass`. An unknown name becomes NULL unless
-/// `must_exist` is set. A definition does not keep the object: see [`registered`].
+/// `must_exist` is set. Unlike [`registered`], this does not tie a stored definition to the named object.
 pub(super) fn looked_up_as(
     binder: &mut Binder<'_>,
     e: Expr,

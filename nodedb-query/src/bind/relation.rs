@@ -408,8 +408,8 @@ impl Binder<'_> {
     }
 }
 
-/// Whether scans can see an index. They can even see an invalid full-text index, because it defines what a text search
-/// means. So a view or policy with such a search still binds, and fails only when it is planned.
+/// Whether an index is visible to scans. An invalid full-text index is visible too, because it defines what a text search
+/// means. As a result, a view or policy that uses such a search still binds, and fails only during planning.
 pub(super) fn is_for_scans(index: &nodedb_types::Index) -> bool {
     match index.state {
         IndexState::WriteOnly => false,

@@ -20,7 +20,7 @@ use crate::context::BindContext;
 /// name kept its meaning.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Resolution {
-    /// A column; `position` is its position in the table, if the relation is a table.
+    /// The name resolves to a column. If the column belongs to a table, `position` is its position there.
     Column {
         origin: Origin,
         position: Option<usize>,
@@ -68,8 +68,8 @@ pub fn policy_resolutions(
     Ok(binder.definition.take_resolutions().unwrap_or_default())
 }
 
-/// Whether creating the view again from its text would give it another meaning. A stored view does not see columns
-/// that were added after it; a new one does.
+/// Whether the view's meaning would change if the view were created again from its text. This can happen because a stored
+/// view does not see columns that were added after its creation, while a new view does.
 pub fn is_view_shadowed(view: &Arc<View>, context: &BindContext<'_>) -> bool {
     let new = Arc::new(View {
         reads: Vec::new(),
@@ -78,8 +78,8 @@ pub fn is_view_shadowed(view: &Arc<View>, context: &BindContext<'_>) -> bool {
     view_resolutions(view, context).ok() != view_resolutions(&new, context).ok()
 }
 
-/// Whether creating a row policy again from its text would change its meaning. A stored policy does not see columns that
-/// were added later; a new one does.
+/// Whether a row policy's meaning would change if the policy were created again from its text. This can happen because a
+/// stored policy does not see columns that were added after its creation, while a new policy does.
 pub fn is_policy_shadowed(
     table: &Arc<Collection>,
     condition: &Condition,
@@ -97,8 +97,8 @@ pub(super) fn recording<'a>(context: &'a BindContext<'a>) -> Binder<'a> {
     binder
 }
 
-/// Records that a name resolved to `column`, `depth` query levels up. `field` is the first path step if the name refers
-/// to a field inside the column.
+/// Records that a name resolved to `column`, which belongs to the query `depth` levels further out. If the name refers to a
+/// document field inside the column, `field` is the first step of the field's path.
 pub(super) fn record_column(
     binder: &mut Binder<'_>,
     depth: usize,

@@ -69,7 +69,7 @@ impl Rename {
     }
 }
 
-/// How a rename affects the names of one `FROM` item.
+/// Describes how the renaming of a table or column affects one `FROM` item.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Renamed {
     /// This column has the new name from now on.
@@ -78,8 +78,8 @@ pub(super) struct Renamed {
 }
 
 impl Renamed {
-    /// Translates the effect of a rename to an outer relation that exposes the same columns under the same names. `ids`
-    /// maps each inner column id to its outer id.
+    /// Carries the effect of a column rename over to an enclosing relation that exposes the same columns under the same
+    /// names. `ids` maps each column id of this relation to its id in the enclosing one.
     pub(super) fn passed_on(self, ids: &[(ColumnId, ColumnId)]) -> Renamed {
         let found = ids.iter().find(|(own, _)| Some(*own) == self.column);
         Renamed {
@@ -103,8 +103,8 @@ pub(super) struct Resolver {
     pub edits: Edits,
     /// Names of columns are qualified where at least so many scopes are open. `None`: nowhere.
     qualifies_from: Option<usize>,
-    /// Whether names in `public` are also qualified with their schema. This is needed for a text that will be bound under
-    /// its reader's search path.
+    /// Whether names in the `public` schema are also written with their schema. This is needed if the resulting SQL text
+    /// will be bound under the search path of the session that reads it.
     pub qualifies_public: bool,
     rename: Option<Rename>,
     /// The renamed column keeps its old name by a list of aliases.
@@ -141,8 +141,9 @@ impl Resolver {
         }
     }
 
-    /// Replaces a recorded string literal. `position` is 0 if it is unknown. Returns false if the literal
-    /// cannot be identified uniquely, or if an existing definition is being rewritten for a rename.
+    /// Replaces the string literal `text` in the definition with `new`. `position` is the literal's position in the SQL
+    /// text, or 0 if unknown. Returns false if the literal cannot be identified uniquely, or if an existing definition is
+    /// being rewritten for a rename.
     pub(super) fn replace_literal(&mut self, text: &str, position: u32, new: Expr) -> bool {
         let noted = self.literals.get(text).into_iter().flatten();
         let mut found = noted.filter(|(_, own)| position == 0 || **own == position);
@@ -153,7 +154,8 @@ impl Resolver {
         true
     }
 
-    /// Returns the name that a relation has after the rename being applied, if any.
+    /// Returns the name that a relation has once the current rename is applied. The name is unchanged if no rename affects
+    /// it.
     pub(super) fn name_afterwards(&self, name: &RelationName) -> RelationName {
         match &self.rename {
             Some(rename) if rename.table == *name && rename.column.is_none() => rename.relation(),
@@ -243,8 +245,8 @@ pub fn renamed_condition(
     })
 }
 
-/// Rewrites an expression over one row of a table for a rename of that table or its column. The expression is a check, a
-/// generated column or a part of an index.
+/// Rewrites a table's stored expression after the table or one of its columns is renamed. The expression belongs to a CHECK
+/// constraint, a generated column or an index.
 pub fn renamed_expression(
     table: &Arc<Collection>,
     text: &str,
@@ -404,8 +406,9 @@ pub(super) fn note_object_literal(binder: &mut Binder<'_>, registry: Registry, w
     }
 }
 
-/// Records that a string literal without a cast names an object, so that it is stored with the cast. `position` is 0 if
-/// it is unknown. Returns false if the literal cannot be rewritten.
+/// Records that the string literal `text` names an object, so that the definition is stored with an explicit cast on the
+/// literal. `position` is the literal's position in the SQL text, or 0 if unknown. Returns false if the literal cannot be
+/// rewritten.
 pub(super) fn note_inferred_cast(
     binder: &mut Binder<'_>,
     registry: Registry,
@@ -577,7 +580,7 @@ pub(super) fn keeping_label<'a, T>(
     bound
 }
 
-/// Notes the columns on which a `NATURAL` or `USING` join joins two sides.
+/// Records the columns that a `NATURAL` or `USING` join matches its two sides on.
 pub(super) fn note_join(
     definition: &mut OptionalDefinition,
     join: &ast::Join,

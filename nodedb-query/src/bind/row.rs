@@ -23,7 +23,8 @@ pub(super) fn is_row_call(call: &ast::Function) -> bool {
     )
 }
 
-/// The columns of a row constructor, however it is written. `None` if it has a `.*` to expand.
+/// Returns the columns of a row constructor, either `(a, b)` or `ROW(a, b)`. Returns `None` if the constructor contains a
+/// `.*` that must be expanded.
 pub(super) fn row_of(e: &ast::Expr) -> Option<Vec<&ast::Expr>> {
     let items: Vec<&ast::Expr> = match e {
         ast::Expr::Tuple(items) => items.iter().collect(),
@@ -63,8 +64,8 @@ fn unequal() -> Failure {
 }
 
 impl Binder<'_> {
-    /// Compares two row constructors column by column. Unlike in a comparison of row values, two NULLs do not count as
-    /// equal.
+    /// Binds a column-by-column comparison of two row constructors. Two NULLs do not count as equal here, although they do
+    /// when whole row values are compared.
     pub(super) fn compare_rows(
         &mut self,
         op: CompareOp,
@@ -83,7 +84,7 @@ impl Binder<'_> {
         })
     }
 
-    /// `IS NOT DISTINCT FROM` of two rows.
+    /// Binds `IS NOT DISTINCT FROM` between two rows, each given as a list of columns.
     pub(super) fn same_rows(&mut self, l: &[&ast::Expr], r: &[&ast::Expr]) -> Result<Expr> {
         if l.len() != r.len() {
             return Err(unequal());

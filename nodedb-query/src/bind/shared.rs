@@ -26,7 +26,7 @@ pub(super) struct Operand<'e> {
 }
 
 impl Operand<'_> {
-    /// Makes a volatile operand be evaluated again for each comparison, instead of once. Other operands are unchanged.
+    /// If the operand is volatile, arranges for each comparison to evaluate it anew. Returns any other operand unchanged.
     pub(super) fn repeating_volatile(self) -> Self {
         match self.shared.as_ref().is_some_and(Expr::is_volatile) {
             true => Operand {
@@ -38,7 +38,8 @@ impl Operand<'_> {
         }
     }
 
-    /// Wraps `body`, the comparisons that use this operand, so that a shared operand is evaluated once.
+    /// Wraps `body` in an expression that evaluates this operand once, if the operand is shared rather than copied. `body`
+    /// contains the comparisons that use the operand.
     pub(super) fn around(self, body: Expr) -> Expr {
         with_shared(self.shared, body)
     }
@@ -78,8 +79,8 @@ impl Binder<'_> {
         Ok(e.clone())
     }
 
-    /// Prepares an operand that is used several times. Returns the expression to put at each use. If the operand is to be
-    /// computed once instead of copied, also returns the value to pass to [`with_shared`].
+    /// Prepares an operand that is used several times, and returns the expression to put at each use. The second result is
+    /// set if the operand will be computed once instead of copied; pass it to [`with_shared`].
     pub(super) fn share(&self, e: Expr) -> (Expr, Option<Expr>) {
         let is_costly = || {
             e.any(|part| {

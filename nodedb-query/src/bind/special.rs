@@ -517,7 +517,8 @@ impl Binder<'_> {
         }
     }
 
-    /// The common type of result columns in a set operation.
+    /// Returns the result column types of a set operation such as `UNION`. Each is the common type of the left and the
+    /// right column.
     pub(super) fn set_types(
         &self,
         what: &str,

@@ -20,7 +20,7 @@ use crate::context::BindContext;
 /// The kind of object that a stored definition belongs to, with the context needed to bind its text.
 #[derive(Clone, Copy)]
 pub enum Place<'a> {
-    /// The default of a column or a domain of this type.
+    /// The default expression of a column or a domain. Holds the type of that column or domain.
     Default(DataType),
     /// An expression over a table's row. For a generated column, the second field is the column's type.
     Row(&'a Arc<Collection>, Option<DataType>),
@@ -28,16 +28,17 @@ pub enum Place<'a> {
     View(&'a View),
     /// The condition of a trigger.
     When(&'a Collection),
-    /// The constraint of a domain over this type.
+    /// The constraint of a domain. Holds the domain's base type.
     Constraint(DataType),
 }
 
 /// The enum and row literals in a stored definition, each with its position in the text.
 pub(super) type Literals = Vec<(u32, Value)>;
 
-/// Binds a stored definition again for `ALTER TYPE`, and returns its result types and its new text. Each enum or row
-/// literal is rewritten for the new type, which `link` supplies. If such a literal cannot be located, a 0A000 error takes
-/// the place of the text.
+/// Binds a stored definition again after `ALTER TYPE`, and returns its result types and its new text.
+///
+/// In that text, each enum or row literal is rewritten for the new type, which `link` supplies. The inner result is a 0A000
+/// error if such a literal cannot be located.
 pub fn rebound(
     place: Place<'_>,
     definition: &str,

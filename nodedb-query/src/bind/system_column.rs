@@ -50,7 +50,7 @@ pub(super) fn find(
     Ok(Some(value))
 }
 
-/// The value of a system column in the rows of a scan.
+/// Returns an expression for the system column `name` (`ctid` or `tableoid`) of the rows that `scan` reads.
 pub(super) fn of_scan(
     binder: &mut Binder<'_>,
     scan: &Scan,

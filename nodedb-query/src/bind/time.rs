@@ -45,7 +45,7 @@ pub(super) fn rounded_now(binder: &mut Binder<'_>, name: &str, digits: &ast::Exp
     binder.convert(now, to, true)
 }
 
-/// `(start, end) OVERLAPS (start, end)`.
+/// Binds `(start, end) OVERLAPS (start, end)`.
 pub(super) fn overlaps(
     binder: &mut Binder<'_>,
     left: &ast::Expr,
@@ -64,8 +64,8 @@ pub(super) fn overlaps(
     binder.function_of("overlaps", &arguments, span)
 }
 
-/// Binds a literal whose value depends on the current time: `'now'`, `'today'` and similar words, or a `timetz` that
-/// takes today's offset of the session's zone. Returns `None` for other literals.
+/// Binds a literal whose value depends on the current time, such as `'now'` or `'today'`. This includes a `timetz` without
+/// an offset, which takes today's offset of the session's zone. Returns `None` for other literals.
 pub(super) fn named_moment(
     binder: &mut Binder<'_>,
     text: &str,

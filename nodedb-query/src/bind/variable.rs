@@ -21,7 +21,7 @@ use super::name::{NamedColumn, NamedRelation, fold_case};
 use super::state::Statement;
 use super::{Binder, registry};
 
-/// The variables that a statement can name.
+/// The variables of a routine that a statement in its body can refer to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Variables {
     /// The variables in scope. A later entry shadows an earlier one with the same name.
@@ -30,8 +30,8 @@ pub struct Variables {
     /// Whether the statement is part of an unquoted routine body, where an unqualified function name always means a
     /// built-in function.
     pub is_resolved: bool,
-    /// The maximum number of rows that the routine reads from the query. Later rows must not be locked, and their function
-    /// calls must not run.
+    /// The maximum number of rows that the routine reads from the query. The query must not lock rows beyond this number,
+    /// or call functions for them.
     pub rows_max: Option<u8>,
     /// Whether the statement is bound only to validate a new routine body, and will not run.
     pub is_only_checked: bool,
@@ -88,7 +88,8 @@ pub(super) struct VariableState {
 }
 
 impl Variable {
-    /// A transition table of a trigger. Its value is an array of rows, which a statement reads as a relation.
+    /// Creates the variable for a trigger's transition table. Its value is an array of rows, which a statement reads as a
+    /// relation.
     pub fn transition_table(name: &str, slot: usize, rows: RowType) -> Variable {
         Variable {
             label: None,
@@ -166,7 +167,7 @@ pub fn unassigned_record(name: &str) -> Failure {
         .with_detail("The tuple structure of a not-yet-assigned record is indeterminate.")
 }
 
-/// The 42703 for a field that a record does not have.
+/// Builds the 42703 error for a field that a record does not have.
 pub fn no_record_field(name: &str, field: &str) -> Failure {
     let message = format!("record \"{name}\" has no field \"{field}\"");
     Failure::new(SqlState::UndefinedColumn, message)
@@ -283,7 +284,7 @@ pub(super) fn is_transition_table(statement: &Statement, name: &str) -> bool {
     is_variable(statement, &[table_variable(name)])
 }
 
-/// The transition table of this name, if there is one.
+/// Binds `name` as a trigger's transition table. Returns `None` if there is no transition table of that name.
 pub(super) fn transition_table(
     binder: &mut Binder<'_>,
     name: &str,

@@ -155,7 +155,7 @@ pub(super) fn bind(
     })
 }
 
-/// Notes that the definition names a relation without reading it, as in `nextval('s')`.
+/// Records that the definition being bound depends on a relation that it names but does not read, as in `nextval('s')`.
 pub(super) fn depend_on(source: &mut Source, relation: RelationName) {
     let is_known = source.reads.iter().any(|(name, _)| *name == relation);
     if !is_known && relation.schema() != PG_CATALOG {

@@ -23,8 +23,7 @@ use super::from::{Cte, CteBody};
 use super::name::fold_case;
 use super::{Binder, Template, document, lock};
 
-/// The side effects and other properties of a statement that are collected during binding, apart from its main read or
-/// write.
+/// The facts that the binder collects about a statement besides its main read or write, such as its side effects.
 #[derive(Default)]
 pub(super) struct Effects {
     /// Whether the statement reads the row counts of tables (`n_live_tup`). The rows must then be counted before it runs.
@@ -35,13 +34,13 @@ pub(super) struct Effects {
     pub view: Option<nodedb_types::RelationName>,
     /// The owners of the tables, views and routines that the statement uses.
     pub owners: super::permit::Owners,
-    /// Whether the binder is binding a statement for execution, rather than only checking a definition. Only such a
-    /// statement can have parts that run first, such as writes in `WITH`.
+    /// True if the binder is binding a statement for execution, and false if it only checks a definition. Parts that run
+    /// before the main statement, such as writes in `WITH`, are allowed only if this is true.
     pub is_statement: bool,
     /// Whether the query being bound locks its rows.
     pub locks_rows: bool,
-    /// Maps each scan id under a locking clause to the condition that lockable rows must satisfy, if any. Holds an error if
-    /// no rows may be locked.
+    /// For each scan under a locking clause such as `FOR UPDATE`, by scan id: the row policy condition that a row must
+    /// satisfy to be locked, if any. The entry is an error if the scan's rows may not be locked at all.
     pub lockable: HashMap<u32, Result<Option<Expr>>>,
     /// For each scan id under a locking clause: the name by which an `OF` list refers to the scan. `None` inside a `WITH`
     /// query, which is not locked.
@@ -49,7 +48,8 @@ pub(super) struct Effects {
     /// Whether the statement calls `pg_notify`.
     pub notifies: bool,
     pub parts: Vec<Part>,
-    /// The indexes that the definition being resolved needs in order to bind. `None` stands for a table's primary key.
+    /// The indexes without which the definition being resolved would not bind. An index id of `None` stands for the table's
+    /// primary key.
     pub needed_indexes:
         std::cell::RefCell<Vec<(nodedb_types::CollectionId, Option<nodedb_types::IndexId>)>>,
     /// The number of enclosing views that read with the privileges of another role.

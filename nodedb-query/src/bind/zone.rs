@@ -115,8 +115,8 @@ pub(super) fn cast_in_zone(
     Ok(Ok(cast))
 }
 
-/// Rebuilds a call to use the session's time zone. Returns `None` if the call needs no rebuilding. Even then, timestamp
-/// `arguments` that the function prints are converted in place.
+/// Rebuilds a function call to use the session's time zone, or returns `None` if that is not needed. If the function prints
+/// timestamps as text, converts those `arguments` in place and returns `None`.
 pub(super) fn call_in_zone(
     binder: &mut Binder<'_>,
     function: &'static Function,

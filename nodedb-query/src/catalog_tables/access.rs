@@ -37,7 +37,7 @@ pub(super) static TABLES: &[Table] = &[
     ),
 ];
 
-/// The names of roles.
+/// A map from role ids to role names.
 pub(super) struct Roles(HashMap<RoleId, Arc<str>>);
 
 impl Roles {
@@ -66,7 +66,7 @@ impl Roles {
         items.collect::<Vec<String>>().into()
     }
 
-    /// The access control list of a whole object; NULL until something was granted or revoked.
+    /// Returns the access control list of a whole object. It is NULL if no privilege has been granted or revoked yet.
     pub(super) fn acl(&self, access: &Access) -> Value {
         access.whole.as_ref().map_or(NULL, |whole| self.list(whole))
     }

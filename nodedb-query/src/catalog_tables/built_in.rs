@@ -190,7 +190,8 @@ static OPERATORS: LazyLock<Vec<Signature>> = LazyLock::new(|| {
     all
 });
 
-/// The OID of an operator over two values of a type; 0 if it is not listed.
+/// Returns the OID of the built-in operator `name` whose two operands have the type `of`. Returns 0 if there is no such
+/// operator.
 pub(super) fn operator_oid(name: &str, of: DataType) -> i64 {
     let found = OPERATORS
         .iter()

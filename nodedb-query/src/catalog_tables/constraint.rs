@@ -148,7 +148,7 @@ impl Constraint {
         }
     }
 
-    /// The positions of its columns.
+    /// Returns the positions of the constraint's columns.
     pub fn columns(&self) -> Vec<usize> {
         match &self.kind {
             Kind::Indexed(listed) => listed.index.columns.clone(),

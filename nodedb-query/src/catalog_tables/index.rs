@@ -124,7 +124,7 @@ impl Listed {
 /// A function that formats the text of a stored expression for display.
 pub(super) type Show<'a> = &'a dyn Fn(&str) -> String;
 
-/// The `CREATE INDEX` statement.
+/// Returns the `CREATE INDEX` statement of an index.
 pub fn index_definition(table: &Collection, index: &Index) -> String {
     definition(table, &qualified(&table.name), index, &str::to_owned, None)
 }
@@ -218,8 +218,8 @@ pub(super) fn element(
     .concat()
 }
 
-/// Returns the SQL for an index column: its quoted name, or its expression if the column is hidden. If the expression names
-/// a document field that has since become a column, returns that column's name.
+/// Returns the SQL for an index column: the quoted name of an ordinary column, or the expression of a hidden one. If that
+/// expression is a document field that has since become a column, returns the column's name.
 pub(super) fn value(table: &Collection, column: usize, show: Show<'_>) -> String {
     let column = &table.columns[column];
     if !column.is_hidden {

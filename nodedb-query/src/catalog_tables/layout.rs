@@ -11,7 +11,7 @@ pub(super) struct Layout {
     pub oid: i64,
     pub is_view: bool,
     pub columns: Vec<ResultColumn>,
-    /// The value of each column in a row that omits it: NULL, or the type's zero if the column is never NULL.
+    /// The default of each column, for rows that omit it. It is NULL, or the type's zero value if the column is never NULL.
     pub defaults: Vec<Value>,
 }
 

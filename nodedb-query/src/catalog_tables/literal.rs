@@ -69,7 +69,7 @@ impl ObjectLiteral {
         sql!("{}::{}", Sql::expression(string), to).expr()
     }
 
-    /// The OID of the object that the literal names under a search path, if there is one.
+    /// Looks up the object that this literal names along `path`, and returns its OID if it exists.
     pub(crate) fn oid(&self, snapshot: &Snapshot, path: &Arc<SearchPath>) -> Option<i64> {
         let found = Lookup::new(snapshot.along(path)).oid_of(self.registry, &self.text, false);
         found.ok().flatten()

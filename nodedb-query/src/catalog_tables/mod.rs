@@ -72,7 +72,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// A copy whose session has another search path.
+    /// Returns a copy of this snapshot that uses `path` as the session's search path.
     pub(crate) fn along(&self, path: &Arc<SearchPath>) -> Snapshot {
         let mut copy = self.clone();
         copy.session.path = path.clone();

@@ -58,7 +58,7 @@ pub(super) fn is_extension_view(name: &str) -> bool {
     OF_EXTENSION.iter().any(|layout| *layout.name == *name)
 }
 
-/// Whether a table of `pg_catalog` has password verifiers, so that only superusers may read it.
+/// Whether the `pg_catalog` table `name` contains password verifiers. Only superusers may read such a table.
 pub(crate) fn is_secret(name: &str) -> bool {
     ["pg_authid", "pg_shadow"].contains(&name)
 }

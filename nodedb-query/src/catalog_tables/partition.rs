@@ -48,7 +48,7 @@ fn index_pairs(
 }
 
 impl Listed {
-    /// Returns the index on the parent partitioned table that this partition's index belongs to.
+    /// For an index on a partition, returns the corresponding index on the parent table.
     pub fn parent(&self, catalog: &Arc<dyn Catalog>) -> Option<Listed> {
         let pairs = index_pairs(catalog, &catalog.parent(&self.table)?, &self.table);
         pairs
@@ -183,7 +183,7 @@ pub(super) fn bound_definition(catalog: &Arc<dyn Catalog>, table: &Collection) -
     })
 }
 
-/// The condition that the rows of a partition satisfy.
+/// Returns a partition's constraint as SQL: the condition that all of its rows satisfy.
 pub(super) fn constraint_definition(
     catalog: &Arc<dyn Catalog>,
     table: &Collection,

@@ -13,7 +13,7 @@ use super::{Row, Snapshot, Table, built_in, named};
 
 pub(super) static TABLES: &[Table] = &[named("pg_type", types), named("pg_range", ranges)];
 
-/// The lowest OID of the types that PostgreSQL gets from extensions. Such types are listed in the schema `public`.
+/// The lowest OID for types that are extension types in PostgreSQL. Such types are listed in the schema `public`.
 pub(super) const EXTENSION_TYPES: i64 = 16_384;
 
 /// The OIDs and names of the pseudo-types that appear only in function signatures.

@@ -31,7 +31,7 @@ fn system_relation(name: RelationName) -> Relation {
     }
 }
 
-/// Every relation that `pg_class` lists, by OID.
+/// Returns every relation that `pg_class` lists, each with its OID.
 pub(super) fn relations(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Relation)> {
     let mut all = Vec::new();
     let mut add = |oid, name: &RelationName, object| {

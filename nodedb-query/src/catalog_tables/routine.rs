@@ -102,7 +102,8 @@ impl RoutineName {
         self.spelled(!is_clear, has_types)
     }
 
-    /// Returns the spellings that resolve to this routine. With `has_types`, they include the argument types.
+    /// Returns each way of writing this routine's name that resolves to the routine. If `has_types` is true, the names
+    /// include the argument types.
     pub(crate) fn accepted(&self, has_types: bool) -> Vec<String> {
         let schemas = [true, false].into_iter();
         let schemas = schemas.filter(|has_schema| *has_schema || self.is_visible);

@@ -36,8 +36,8 @@ pub fn is_system_relation(schema: &str, name: &str) -> bool {
     }
 }
 
-/// Resolves a relation name along a search path. If nothing matches, returns a name that no relation has. `exists` tells
-/// whether a user relation exists.
+/// Resolves a relation name along a search path. If nothing matches, the returned name refers to no existing relation. The
+/// callback `exists` checks whether a user relation exists.
 pub fn find_relation(
     path: &SearchPath,
     schema: Option<&str>,

@@ -102,7 +102,7 @@ fn information(snapshot: &Snapshot) -> Vec<Values> {
     all.filter_map(row).collect()
 }
 
-/// The columns that a sequence has as a relation.
+/// The columns that a query gets when it selects from a sequence.
 pub(super) const COLUMNS: [(&str, DataType); 3] = [
     ("last_value", DataType::Int8),
     ("log_cnt", DataType::Int8),

@@ -154,7 +154,8 @@ impl Snapshot {
             .any(|schema| &**schema == PUBLIC)
     }
 
-    /// The routines and types that a definition names, and the relations in its `regclass` literals.
+    /// Returns the objects that a stored definition refers to: routines, types, and the relations in its `regclass`
+    /// literals.
     pub(super) fn mentions(&self, tree: &impl Print) -> Vec<Mention> {
         let mut all = Vec::new();
         Edits::default().text_with(tree, &mut |part| {
@@ -282,7 +283,7 @@ impl Snapshot {
         format!("{};", self.view_text(view))
     }
 
-    /// The schema of `pg_trgm`, unless it is in the search path.
+    /// Returns the schema of the `pg_trgm` extension, or `None` if that schema is in the search path.
     pub(super) fn trigram_schema(&self) -> Option<String> {
         let mut all = self.catalog.extensions().into_iter();
         let found = all.find(|own| own.package.name == "pg_trgm" && !self.is_in_path(&own.name))?;

@@ -61,8 +61,8 @@ impl Input {
     }
 }
 
-/// Returns a column's catalog type if the column's values are given as object names, as for `regclass`. The `INSERT` that
-/// `COPY` runs resolves these names.
+/// Returns the column's catalog type if it is one like `regclass`, whose input values are object names. `COPY` leaves it to
+/// its internal `INSERT` to resolve those names.
 pub fn named_type(column: &Column) -> Option<CatalogType> {
     column.shown_as.filter(|of| {
         matches!(

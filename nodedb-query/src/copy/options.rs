@@ -8,7 +8,7 @@ use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{Collection, Failure, Result, SqlState};
 use sqlparser::ast;
 
-/// Whether the first row names the columns.
+/// Whether the `COPY` data begins with a header row of column names, and how that row is treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Header {
     None,

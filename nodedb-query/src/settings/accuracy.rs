@@ -1,6 +1,6 @@
 //! The settings `vector_recall` and `hnsw.ef_search` as one value.
 
-/// How exact a session wants its nearest-neighbour searches.
+/// The accuracy that a session requests for its nearest-neighbour searches.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Accuracy {
     /// The target recall, from the setting `vector_recall`.

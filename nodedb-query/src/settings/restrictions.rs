@@ -18,7 +18,7 @@ pub(super) fn role_names(value: &str) -> Checked {
 }
 
 impl Settings {
-    /// Whether `restrict_nonsystem_relation_kind` names views.
+    /// Whether the setting `restrict_nonsystem_relation_kind` includes `view`.
     pub fn restricts_views(&self) -> bool {
         let kinds = self.values.get(RESTRICTED_KINDS);
         kinds.is_some_and(|kinds| kinds.contains("view"))

@@ -31,8 +31,8 @@ pub fn recover(data_dir: &Path) -> Result<String> {
     admin::recover(data_dir)
 }
 
-/// Fails with XX001 if the data directory has been part of a cluster but its `identity` file is missing. Started as a
-/// single node, it would accept writes that its cluster never sees (W4).
+/// Fails with XX001 if the data directory has been part of a cluster but its `identity` file is missing. Otherwise the node
+/// would start standalone, and accept writes that its cluster never sees (W4).
 pub(crate) fn refuse_lost_identity(data_dir: &Path) -> Result<()> {
     if is_member(data_dir) || admin::last_port(data_dir).is_none() {
         return Ok(());

@@ -35,7 +35,7 @@ impl<'a> Weights<'a> {
         })
     }
 
-    /// The elements of a tensor, row by row. Fails unless it has this shape.
+    /// Returns the elements of the tensor `name` in row-major order. Fails unless the tensor has the given `shape`.
     pub fn get(&self, name: &str, shape: &[usize]) -> Result<Vec<f32>> {
         let wrong = || unusable(format!("the tensor {name} is missing or has another shape"));
         let tensor = self

@@ -23,7 +23,7 @@ use nodedb_types::{
 
 use super::{Batch, Source, dropped};
 
-/// A change of one of a consumer's tables. Row policies are not applied to it.
+/// A row change in one of the tables that a consumer reads. Row policies have not been applied to it.
 pub struct TableChange {
     /// The index of the changed table in the consumer's list of tables.
     pub feed: usize,

@@ -32,7 +32,7 @@ use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState};
 pub(crate) trait Source {
     type Event;
 
-    /// The next events that are committed by now. It does not wait for more. Fails with 55000 if they are no longer
+    /// Returns the next batch of committed events, without waiting for more. Fails with 55000 if those events are no longer
     /// retained. After a failure the source is not used again.
     async fn read(
         &mut self,
@@ -46,7 +46,7 @@ pub(crate) trait Source {
 
 pub(crate) struct Batch<E> {
     pub events: Vec<E>,
-    /// The position after each event.
+    /// For each event, the position from which reading continues after that event.
     pub positions: Vec<Position>,
     /// Where the next batch begins.
     pub end: Position,
@@ -68,50 +68,51 @@ pub(crate) type Event<H> = <<H as Handler>::Source as Source>::Event;
 pub enum Applied {
     /// The handler applied this many events from the start of the batch, and at least one.
     Events(usize),
-    /// The handler applied everything up to `position`, including events that were not in the batch. `events` is their
-    /// number.
+    /// The handler applied all events up to `position`, including events that were not in the batch. `events` is the number
+    /// applied.
     Until { position: Position, events: usize },
 }
 
-/// An event that is set aside.
+/// An event that a consumer failed to apply and has set aside.
 pub(crate) struct DeadLetter {
     pub commit_ts: CommitTs,
-    /// JSON, for people.
+    /// The event as JSON, for display to users.
     pub shown: String,
-    /// What [`Handler::retry`] gets.
+    /// The data that is passed to [`Handler::retry`] to apply the event again.
     pub payload: String,
 }
 
-/// A kind of consumer.
+/// The logic with which one kind of consumer applies its events, for example async triggers or webhooks.
 pub(crate) trait Handler {
     type Source: Source;
 
     const ON_FAILURE: OnFailure;
-    /// Whether it stops when it has too many dead letters. Otherwise it goes on without further ones.
+    /// Whether the consumer stops when it reaches the limit on dead letters. If false, it continues and discards further
+    /// failed events.
     const NEEDS_DEAD_LETTERS: bool = true;
 
-    /// Its events from this position on.
+    /// Creates the source of this consumer's events, starting at the position `from`.
     fn source(&self, from: Position) -> Self::Source;
 
-    /// The modes of its transactions.
+    /// Returns the transaction modes, such as the isolation level, with which batches are applied.
     fn modes(&self) -> Modes {
         Modes::default()
     }
 
-    /// Applies at least one event, in the session's transaction.
+    /// Applies one or more of `events` in the session's transaction, and returns how far it got.
     async fn apply(&mut self, session: &mut Session, events: &[Event<Self>]) -> Result<Applied>;
 
-    /// After so many failures like this one, events become dead letters.
+    /// Returns the maximum number of attempts for this kind of failure. Events that still fail then become dead letters.
     fn attempts_max(&self, _failure: &Failure) -> u32 {
         u32::MAX
     }
 
-    /// Whether a smaller batch can get past this failure.
+    /// Whether retrying with a smaller batch may avoid this failure.
     fn is_helped_by_halving(&self, _failure: &Failure) -> bool {
         true
     }
 
-    /// The least pause after the last failure.
+    /// Returns the minimum time to wait before retrying after the last failure.
     fn retry_after(&mut self) -> Duration {
         Duration::ZERO
     }
@@ -120,13 +121,13 @@ pub(crate) trait Handler {
         Err(Failure::internal("this consumer has no dead letters"))
     }
 
-    /// Applies a dead letter, in the session's transaction.
+    /// Retries a dead letter (an event that failed earlier) in the session's transaction.
     async fn retry(&mut self, _session: &mut Session, _payload: &str) -> Result<()> {
         Err(Failure::internal("this consumer has no dead letters"))
     }
 }
 
-/// A session of a consumer's owner. Each batch has a new one, so that nothing stays from the last.
+/// Opens a session as the consumer's owner. Each batch gets a new session, so that no state carries over between batches.
 pub(crate) fn session_of(worker: &Rc<Worker>, consumer: &Definition) -> Result<Session> {
     let owner = worker.catalog.load().role_by_id(consumer.owner);
     let owner = owner.ok_or_else(|| dropped(consumer.id))?;

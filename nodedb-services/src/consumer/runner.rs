@@ -48,7 +48,7 @@ struct Runner<H: Handler> {
     retries: Retries,
 }
 
-/// Runs a consumer until it is dropped or the job stops.
+/// Runs a consumer until the consumer is dropped from the catalog or the background job stops.
 pub(crate) async fn run<H: Handler>(context: JobContext, consumer: Definition, handler: H) {
     let worker = context.worker.clone();
     let status = worker.node.sessions.consumers.of(consumer.id);

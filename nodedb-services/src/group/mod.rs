@@ -38,7 +38,7 @@ const BUSY_NS: u64 = 50_000_000;
 /// A group that finds no events moves its position this often, because the retention of a stream counts all writes.
 const IDLE_MOVE_US: i64 = 10_000_000;
 
-/// One call by which a member of a consumer group reads a batch.
+/// The state of a single read by a member of a consumer group. The read takes one batch.
 pub(crate) struct Member<'a> {
     session: &'a Session,
     deadline: &'a Deadline,
@@ -63,8 +63,8 @@ enum Reading {
 }
 
 impl<'a> Member<'a> {
-    /// Prepares a read from the consumer group `group`. `reading` is the calling statement's command, which determines the
-    /// snapshot that the statement reads.
+    /// Prepares a read from the consumer group `group`. `reading` identifies the calling statement within its transaction,
+    /// and supplies that statement's snapshot.
     pub fn new(
         session: &'a Session,
         deadline: &'a Deadline,

@@ -197,8 +197,8 @@ impl<'a> LiveQueries<'a> {
         Ok(())
     }
 
-    /// Returns the next update of the current round, or `None` when the round is over. An error ends only the query that it
-    /// is returned for.
+    /// Returns the next live query update of the round that [`LiveQueries::wait`] began, or `None` when there are no more.
+    /// An error ends only the query whose id comes with it.
     pub async fn next(&mut self) -> Option<(QueryId, Result<Update>)> {
         // The next step would clear a cancel request, so the round ends here and `wait` reports it.
         while !self.session.cancel().is_raised() {

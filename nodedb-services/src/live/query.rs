@@ -70,7 +70,7 @@ pub(super) struct LiveQuery {
     memory: Option<Charge>,
     /// Of the last run.
     snapshot: CommitTs,
-    /// The next run must not begin before this moment of the monotone clock.
+    /// The earliest time at which the query may run again, in nanoseconds of the monotonic clock.
     pub pause_until_ns: u64,
     /// Whether the client's copy of the result is out of date, so that the query must run again.
     pub is_stale: bool,

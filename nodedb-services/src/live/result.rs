@@ -11,7 +11,8 @@ use nodedb_expr::catalog::ResultColumn;
 use nodedb_types::{Result, arrow_map, budget, text};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128_with_seed};
 
-/// The bytes that the server keeps for each row of a live query's result, including the spare capacity of the hash table.
+/// The memory in bytes that the server uses for each row of a live query's result, including the spare capacity of the hash
+/// table.
 pub(super) const ROW_BYTES: usize = 2 * size_of::<(u128, Held)>();
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

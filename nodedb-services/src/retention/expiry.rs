@@ -76,17 +76,17 @@ impl KeyOperation for Collect {
     }
 }
 
-/// Lets the expiry job delete the keys of a protocol such as RESP, which stores a key's items in other tables than the
-/// key's own row.
+/// Lets the expiry job delete the keys of a protocol such as RESP. Such a protocol has one row for each key, and stores the
+/// key's items in other tables.
 pub trait KeyTables: Sync {
     /// Returns all tables that store data for the keys in `collection`. `None` if `collection` is not a key table of this
     /// protocol.
     fn tables(&self, catalog: &Snapshot, collection: &Collection) -> Option<Arc<[CollectionId]>>;
 
-    /// The operation that deletes an expired key, given the key bytes of its row.
+    /// Builds the operation that deletes an expired key. `key` is the encoded primary key of its row.
     fn deletion(&self, key: &[u8]) -> Result<Arc<dyn KeyOperation>>;
 
-    /// Deletes the items of keys that no longer exist.
+    /// Deletes the leftover items that belonged to keys that no longer exist.
     fn delete_items<'a>(
         &self,
         context: &'a JobContext,

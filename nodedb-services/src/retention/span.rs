@@ -24,7 +24,7 @@ pub struct Span {
     /// The position of the time column.
     time: usize,
     bounds: Vec<(usize, Side, Value)>,
-    /// If true, deleting the span skips rows that other rows of the same table reference.
+    /// Whether the `DELETE` for this span skips rows that are referenced by other rows of the same table.
     pub heeds_own_references: bool,
 }
 

@@ -164,8 +164,10 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Opens a read of a change stream that ends at the snapshot `until`, or now if that is `None`. If `since` is `None`
-    /// and the stream has the option `snapshot`, the read returns the rows of the stream's tables as of that end point.
+    /// Opens a read of a change stream. The read ends at the snapshot `until`, which defaults to the present.
+    ///
+    /// If the stream has the option `snapshot` and `since` is `None`, the read returns the tables' rows as of `until`
+    /// instead of their changes.
     pub async fn open(
         session: &Session,
         name: &str,

@@ -116,7 +116,8 @@ pub(crate) async fn conflicts(listing: &Listing<'_>) -> Result<Rows> {
     Ok(rows)
 }
 
-/// Returns the rows of `ndb_subscriptions`. Only superusers see any, because an error from the server may quote a row.
+/// Returns the rows of `ndb_subscriptions`. Only superusers see them, because a subscription's error message from the
+/// server may quote table data.
 pub(crate) async fn subscriptions(listing: &Listing<'_>) -> Result<Rows> {
     let (worker, mut all, mut rows) = (listing.worker, BTreeMap::new(), Vec::new());
     for (table, own) in listing

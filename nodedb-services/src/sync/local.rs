@@ -73,7 +73,7 @@ pub(super) struct Local {
     pub replica: Replica,
     /// The rows that a local constraint refuses, by table and key. They are absent here, and are tried again with each change.
     blocked: Vec<(String, Object)>,
-    /// The error with which a local constraint last refused a row.
+    /// The most recent error from a local constraint that refused a synced row.
     pub problem: Option<Failure>,
 }
 

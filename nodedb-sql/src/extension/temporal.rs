@@ -17,7 +17,8 @@ use crate::name::fold;
 #[derive(Debug, Clone, PartialEq)]
 pub enum Temporal {
     AsOf(Expr),
-    /// The row versions that are valid at the first point in time but not at the second. Only `diff` produces this variant.
+    /// The row versions that are valid at the first point in time but not at the second. Only the SQL function `diff`
+    /// produces this variant.
     AsOfExcept(Expr, Expr),
     /// `FOR SYSTEM_TIME BETWEEN a AND b`. The range includes its end.
     Between(Expr, Expr),
@@ -91,8 +92,8 @@ impl Temporal {
     }
 }
 
-/// Parses the clause after `FOR SYSTEM_TIME`. An earlier pass over the tokens inserts a marker there; returns `None` if
-/// that marker is not next.
+/// Parses the clause after `FOR SYSTEM_TIME`. Returns `None` unless the next token is the marker that the token rewrite
+/// puts before such a clause.
 pub(crate) fn system_time(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     if !Tag::Temporal.is_token(parser.ahead(0)) {
         return None;
@@ -130,7 +131,7 @@ pub(crate) fn moment(parser: &mut Parser) -> Result<Expr, ParserError> {
     parser.parse_subexpr(PostgreSqlDialect {}.prec_value(Precedence::Between))
 }
 
-/// `FOR PORTION OF …`, if it comes next.
+/// Parses `FOR PORTION OF …`. Returns `None` if that clause does not come next.
 pub(crate) fn portion(parser: &mut Parser) -> ParseResult<Option<Temporal>> {
     parser.after("for portion of", |parser| {
         let period = fold(&parser.name()?)?;

@@ -85,7 +85,7 @@ impl Reader<'_> {
         self.need("option dump")
     }
 
-    /// `<<label>>`, if that comes next.
+    /// Parses an optional `<<label>>`, and returns the label.
     pub fn label(&mut self) -> ParseResult<Option<Arc<str>>> {
         if !self.eat_any("<<") {
             return Ok(None);
@@ -109,7 +109,7 @@ impl Reader<'_> {
         }
     }
 
-    /// `[DECLARE …] BEGIN … [EXCEPTION …] END [label]`.
+    /// Parses a block: `[DECLARE …] BEGIN … [EXCEPTION …] END [label]`.
     pub fn block(&mut self, label: Option<Arc<str>>) -> ParseResult<()> {
         let (scope, height, first_name) = (self.scope, self.height, self.body.names.len());
         if self.eat("declare") {

@@ -81,7 +81,7 @@ impl Reader<'_> {
         self.need("end case")
     }
 
-    /// `LOOP`, `WHILE`, `FOR` or `FOREACH`.
+    /// Parses a `LOOP`, `WHILE`, `FOR` or `FOREACH` statement.
     pub fn loop_statement(&mut self, label: Option<Arc<str>>) -> ParseResult<()> {
         let (scope, height) = (self.scope, self.height);
         let mut exits = Vec::new();

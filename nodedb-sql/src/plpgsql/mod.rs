@@ -96,7 +96,7 @@ pub struct Declaration {
     pub data_type: Type,
     pub is_constant: bool,
     pub is_not_null: bool,
-    /// Set for a cursor that is declared with its query.
+    /// The cursor's definition, if the variable is a bound cursor (one that is declared with its query).
     pub cursor: Option<BoundCursor>,
 }
 
@@ -241,7 +241,7 @@ pub enum Operand {
     Expression(SqlId),
 }
 
-/// A statement that may give rows.
+/// A SQL statement in a PL/pgSQL body that may return rows. It is either static or run by `EXECUTE`.
 pub enum Rows {
     Static(SqlId),
     /// `EXECUTE text USING arguments`.

@@ -84,7 +84,7 @@ impl Grammar for Reader<'_> {
     }
 }
 
-/// Whether a token is the given word or symbol. `:=` matches the token `=>`, to which it has already been rewritten.
+/// Whether a token is the word or symbol `wanted`. An earlier pass rewrites `:=` to `=>`, so `":="` matches the token `=>`.
 pub(super) fn is_token(token: &Token, wanted: &str) -> bool {
     match token {
         Token::SemiColon => wanted == ";",
@@ -255,8 +255,8 @@ impl<'a> Reader<'a> {
         self.select(&[], range, &[])
     }
 
-    /// Adds a `SELECT` to the body's embedded SQL. Its tokens after the keyword are `before`, then the body's tokens in
-    /// `range`, then `after`.
+    /// Builds a `SELECT` and adds it to the body's embedded SQL. The statement consists of the keyword `SELECT`, the tokens
+    /// `before`, the body's tokens in `range`, and the tokens `after`.
     pub fn select(
         &mut self,
         before: &[Token],
@@ -380,7 +380,7 @@ impl<'a> Reader<'a> {
         self.scope = Some(self.body.names.len() - 1);
     }
 
-    /// A name of one or more parts.
+    /// Parses a name with one or more dot-separated parts, and returns the parts.
     pub fn dotted_name(&mut self) -> ParseResult<Vec<String>> {
         let mut parts = vec![self.folded_name()?];
         while self.eat(".") {
@@ -448,7 +448,7 @@ impl<'a> Reader<'a> {
 }
 
 impl Declaration {
-    /// Fails with 22005 for a constant.
+    /// Fails with 22005 if the variable is declared `CONSTANT`.
     pub fn check_assignable(&self) -> Result<()> {
         if !self.is_constant {
             return Ok(());

@@ -60,7 +60,7 @@ pub struct Edits {
 }
 
 impl Edits {
-    /// The text of a tree with these edits.
+    /// Prints a syntax tree as SQL text, with these edits applied.
     pub fn text(&self, tree: &(impl Print + ?Sized)) -> String {
         self.text_with(tree, &mut |_| None)
     }
@@ -146,13 +146,14 @@ pub trait Print {
     fn print(&self, out: &mut Printer<'_>);
 }
 
-/// A string literal.
+/// Prints a string as a SQL string literal.
 pub(crate) struct Literal<'a>(pub &'a str);
 
 /// Prints an already case-folded name as an identifier.
 pub(crate) struct Name<'a>(pub &'a str);
 
-/// Prints a number, or a node that consists only of keywords, with the value's own formatting.
+/// Prints a value with its own `Display` formatting. Use it for numbers, and for syntax nodes that consist only of
+/// keywords.
 pub(crate) struct Words<T>(pub T);
 
 /// Prints a list of items with a space before each.

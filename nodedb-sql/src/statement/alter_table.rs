@@ -93,13 +93,14 @@ pub enum Operation {
     ReplicaIdentity(ReplicaIdentity),
     /// `CLUSTER ON index`, or `SET WITHOUT CLUSTER` if `None`.
     ClusterOn(Option<Ident>),
-    /// A no-op that asks for what every table already has: no OIDs, the default tablespace or the default access method.
+    /// An operation that changes nothing, because it requests what every table already has: no OIDs, the default tablespace
+    /// or the default access method.
     Keep,
     RowSecurity(RowSecurity),
     Triggers(super::trigger::Switch),
     SetOptions(Options),
     ResetOptions(Vec<String>),
-    /// `ATTACH PARTITION`. An index is attached without a bound.
+    /// `ATTACH PARTITION`, with the partition's name and bound. The bound is `None` when an index is attached.
     Attach(ObjectName, Option<Bound<Expr>>),
     Detach(ObjectName),
     Temporal(TemporalChange),

@@ -42,7 +42,7 @@ macro_rules! sql {
     };
 }
 
-/// A part of an internal statement, or all of it.
+/// A fragment of a SQL statement that the server builds for itself, or a whole such statement.
 #[derive(Debug, Clone, Default)]
 pub struct Sql(Vec<Item>);
 
@@ -98,12 +98,12 @@ impl Sql {
         )
     }
 
-    /// A string literal.
+    /// Creates a string literal.
     pub fn string(value: &str) -> Sql {
         Sql::token(Token::SingleQuotedString(value.to_owned()))
     }
 
-    /// An integer literal.
+    /// Creates an integer literal.
     pub fn integer(value: impl TryInto<i128>) -> Sql {
         let value = value.try_into().unwrap_or(i128::MAX);
         let digits = Sql::token(Token::Number(value.unsigned_abs().to_string(), false));
@@ -118,7 +118,7 @@ impl Sql {
         Sql::token(Token::Placeholder(format!("${number}")))
     }
 
-    /// A type, as in a cast or a column's definition.
+    /// Creates the SQL name of a data type, for use in a cast or a column definition.
     pub fn data_type(data_type: &nodedb_types::DataType) -> Sql {
         Sql::type_name(&data_type.sql_name())
     }
@@ -147,7 +147,7 @@ impl Sql {
         ))))])
     }
 
-    /// An expression that the catalog stores, such as a default or a check.
+    /// Parses an expression that the catalog stores, such as a default or a check, into a SQL fragment.
     pub fn stored(definition: &str) -> Result<Sql> {
         let mut stored = Sql::expression(&parse::expression(definition)?);
         stored.0.push(Item::Stored);
@@ -160,12 +160,12 @@ impl Sql {
         self.0.iter().any(|item| matches!(item, Item::Stored))
     }
 
-    /// Parts with commas between them.
+    /// Joins SQL fragments with commas.
     pub fn list(parts: impl IntoIterator<Item = Sql>) -> Sql {
         Sql::join(", ", parts)
     }
 
-    /// Parts with `separator` between them, such as `" AND "`.
+    /// Joins SQL fragments with a separator such as `" AND "`.
     pub fn join(separator: &'static str, parts: impl IntoIterator<Item = Sql>) -> Sql {
         let separator = Sql::fill(separator, &[]);
         let mut all = Sql::default();
@@ -183,8 +183,8 @@ impl Sql {
         self.0.extend(part.0);
     }
 
-    /// Parses the parts as a statement. [`Parsed::text`] is the printed tree, which is also the statement's key in the plan
-    /// cache.
+    /// Parses this SQL as a statement. In the result, [`Parsed::text`] is printed from the syntax tree, and serves as the
+    /// key in the plan cache.
     pub fn statement(&self) -> Result<Parsed> {
         let (syntax, statement) = self.read(statement::statement)?;
         let text = match &statement {

@@ -24,7 +24,7 @@ pub struct CopyFrom {
 #[derive(Debug, Clone, PartialEq)]
 pub enum CopyValue {
     None,
-    /// A word, a text or a number.
+    /// An option value that is written as a word, a string or a number.
     Text(String),
     Columns(Vec<ast::Ident>),
 }

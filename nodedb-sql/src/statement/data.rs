@@ -56,7 +56,7 @@ fn take_into(mut body: &mut SetExpr) -> Option<ast::SelectInto> {
     }
 }
 
-/// A query or a write, with its `WITH` clause.
+/// Parses a query or a write, including its `WITH` clause.
 pub(super) fn data(parser: &mut Parser) -> ParseResult<ast::Statement> {
     if parser.sees("with") {
         let with = with(parser)?;

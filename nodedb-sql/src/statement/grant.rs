@@ -15,13 +15,13 @@ use crate::print::{Print, Printer, items, when};
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum GrantStatement {
-    /// Privileges on objects.
+    /// Grants or revokes privileges on objects.
     Privileges {
         what: Vec<Wanted>,
         on: Objects,
         change: Passing,
     },
-    /// Membership of roles.
+    /// Grants or revokes membership in roles.
     Roles {
         roles: Vec<Ident>,
         change: Passing,

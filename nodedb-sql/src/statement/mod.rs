@@ -58,7 +58,7 @@ pub struct ExplainOptions {
     pub is_json: bool,
 }
 
-/// A statement's tree.
+/// The syntax tree of one SQL statement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Statement {
     /// A query, `INSERT`, `UPDATE`, `DELETE`, `MERGE`, `CALL` or `EXPLAIN WHY`.
@@ -77,9 +77,9 @@ pub enum Statement {
     SetConfig(Box<setting::SetConfig>),
     Copy(Box<copy::CopyFrom>),
     CopyTo(Box<copy::CopyTo>),
-    /// A change of the catalog that is part of a transaction.
+    /// A DDL statement that changes the catalog as part of a transaction.
     Schema(Box<schema::SchemaStatement>),
-    /// A transactional change of the catalog that creates, alters or drops a function or procedure.
+    /// A statement that creates, alters or drops a function or procedure as part of a transaction.
     Routine(Box<routine::RoutineStatement>),
     Stream(Box<stream::StreamStatement>),
     Consumer(Box<consumer::ConsumerStatement>),

@@ -26,7 +26,7 @@ pub enum Action {
     Owner(Ident),
 }
 
-/// `EMBED (source) USING model`.
+/// The `EMBED (source) USING model` clause of a column.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Embed {
     pub source: Ident,
@@ -67,7 +67,7 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     Ok(ObjectStatement::Model(ModelStatement { name, action }).into())
 }
 
-/// What follows the word `EMBED`.
+/// Parses the rest of a column's `EMBED (source) USING model` clause, after the keyword.
 pub(super) fn embed(parser: &mut Parser) -> ParseResult<Embed> {
     let source = parser.in_parentheses(Grammar::name)?;
     parser.need("using")?;

@@ -9,7 +9,7 @@ use super::schema::{self, DropKind, SchemaStatement};
 use crate::grammar::{Grammar, ParseResult};
 use crate::print::{Print, Printer};
 
-/// A statement that creates or changes an object of one kind.
+/// A statement that creates or alters a consumer group, a webhook, a model, a schedule or a property graph.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ObjectStatement {
     Group(super::topic::GroupStatement),
@@ -25,7 +25,8 @@ impl From<ObjectStatement> for Statement {
     }
 }
 
-/// Parses `DROP` of the kind that the statement's row in the table of statements names.
+/// Parses `DROP` of a catalog object such as a webhook or a model. The kind of object is taken from the statement's leading
+/// keywords.
 pub(super) fn drop(parser: &mut Parser) -> ParseResult<Statement> {
     let words = super::find(parser)?.words;
     parser.need(words)?;

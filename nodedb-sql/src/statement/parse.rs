@@ -45,8 +45,8 @@ pub struct Parsed {
     pub syntax: &'static Syntax,
     /// The memory accounted for the syntax trees, if the input was long. All statements of that input share it.
     pub memory: Option<Arc<TreeMemory>>,
-    /// The tables that a server-built statement names. If a view has since taken one of these names, it must not be read in
-    /// place of the table (S3).
+    /// The names that must resolve to tables, in a statement that the server has built. If a view has since taken one of
+    /// these names, the statement must not read that view (S3).
     pub tables: Vec<nodedb_types::RelationName>,
 }
 
@@ -98,8 +98,8 @@ impl Parsed {
             || matches!(self.syntax.class, Class::Transaction | Class::Prepared)
     }
 
-    /// Whether the statement may have an effect that ends with its transaction, such as `SET LOCAL`. The statements that a
-    /// client sends together with it must then be in that transaction.
+    /// Whether the statement may have an effect that lasts only until its transaction ends, as `SET LOCAL` does. If so, the
+    /// other statements that the client sent with it must run in the same transaction.
     pub fn has_local_effect(&self) -> bool {
         match &self.statement {
             Statement::Setting(setting) => matches!(
@@ -116,10 +116,10 @@ impl Parsed {
     }
 }
 
-/// Every statement of `text`; none if it is blank.
+/// Parses all statements in `text`. Returns an empty list if the text is blank.
 ///
-/// Fails with 42601 and a position for a syntax error, 0A000 for valid SQL that is not supported, and 54000 or 54001
-/// beyond the [`limits`].
+/// Fails with 42601 and a position for a syntax error, with 0A000 for valid SQL that is not supported, and with 54000 or
+/// 54001 if the text exceeds the [`limits`].
 pub fn parse(text: &str) -> Result<Vec<Parsed>> {
     limits::check_length(text)?;
     budget::scope(|| statements(text))

@@ -62,7 +62,7 @@ pub(super) fn of(parser: &mut Parser, table: &mut CreateTable) -> ParseResult<Pa
     })
 }
 
-/// `DEFAULT` or `FOR VALUES …`.
+/// Parses a partition bound: `DEFAULT` or `FOR VALUES …`.
 pub(super) fn bound(parser: &mut Parser) -> ParseResult<Bound<Expr>> {
     if parser.eat("default") {
         return Ok(Bound::Default);

@@ -47,7 +47,7 @@ const KINDS: [(&str, Option<RoutineKind>); 3] = [
     ("ROUTINE", None),
 ];
 
-/// An existing routine, as a statement names it.
+/// A reference to an existing routine in a statement: its kind, its name and an optional parameter list.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Signature {
     /// Whether the statement says `FUNCTION` or `PROCEDURE`. `None` if it says `ROUTINE`.
@@ -105,7 +105,7 @@ const MODES: [(&str, Mode); 5] = [
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct ParameterDefinition {
-    /// `None` if none is written, which means `IN`.
+    /// The parameter's mode, such as `OUT`. `None` if no mode is written, which means `IN`.
     pub mode: Option<Mode>,
     pub name: Option<Ident>,
     pub type_name: TypeName,
@@ -273,7 +273,7 @@ pub(super) fn drop(parser: &mut Parser) -> ParseResult<Statement> {
     .into())
 }
 
-/// `FUNCTION`, `PROCEDURE` or `ROUTINE`.
+/// Parses the keyword `FUNCTION`, `PROCEDURE` or `ROUTINE`. Returns `None` for `ROUTINE`.
 pub(super) fn kind(parser: &mut Parser) -> ParseResult<Option<RoutineKind>> {
     match parser.choose(&KINDS) {
         Some(kind) => Ok(kind),

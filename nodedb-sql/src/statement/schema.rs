@@ -105,7 +105,7 @@ pub enum DropKind {
     Schema,
     Type,
     Domain,
-    /// Another kind of catalog object, by its name in lower case, such as `consumer group`.
+    /// Any other kind of catalog object. Holds the name of that kind in lower case, such as `consumer group`.
     Object(&'static str),
 }
 

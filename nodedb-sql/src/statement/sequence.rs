@@ -54,7 +54,7 @@ pub enum SequenceOption {
     Name(ObjectName),
 }
 
-/// The options of one statement, each at most once.
+/// The sequence options of one statement. Each option appears at most once.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Options(pub Vec<SequenceOption>);
 

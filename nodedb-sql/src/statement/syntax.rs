@@ -20,9 +20,9 @@ pub enum Class {
     Schema,
     /// Begins, ends or configures a transaction.
     Transaction,
-    /// Prepares or runs other statements, which may write.
+    /// The statement prepares or runs another statement, which may write.
     Prepared,
-    /// Concerns only the state of its session.
+    /// The statement concerns only the state of its own session.
     Session,
     /// Changes nothing in the database.
     Inspection,
@@ -33,8 +33,7 @@ pub enum Class {
 /// An entry in the table of supported statements: the leading keywords, parser and command tag of one kind of statement.
 #[derive(Debug)]
 pub struct Syntax {
-    /// The statement's leading keywords. When they are matched, [`MODIFIERS`] such as `or replace` are skipped after
-    /// `create`.
+    /// The statement's leading keywords. Matching skips [`MODIFIERS`] after `create`, such as `or replace`.
     pub words: &'static str,
     parse: fn(&mut Parser) -> ParseResult<Statement>,
     /// The command tag, without a count of rows.

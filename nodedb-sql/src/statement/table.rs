@@ -183,7 +183,7 @@ const ACTIONS: [(&str, ReferenceAction); 5] = [
 ];
 
 impl CreateTable {
-    /// A table without columns.
+    /// Creates a `CREATE TABLE` statement that has only a name and no columns.
     pub fn new(name: ObjectName) -> CreateTable {
         CreateTable {
             name,
@@ -379,7 +379,7 @@ fn key_columns(parser: &mut Parser, attributes: &mut Attributes) -> ParseResult<
     })
 }
 
-/// `(name [=] value, name, …)`.
+/// Parses a list of options in parentheses: `(name [=] value, name, …)`.
 pub(super) fn options(parser: &mut Parser) -> ParseResult<Options> {
     parser.in_parentheses(|parser| {
         parser.list(|parser| {
@@ -639,7 +639,7 @@ fn references(parser: &mut Parser, columns: Vec<Ident>) -> ParseResult<ForeignKe
     })
 }
 
-/// `[NOT] DEFERRABLE` and `INITIALLY …`, in either order.
+/// Parses a constraint's optional `[NOT] DEFERRABLE` and `INITIALLY …` clauses, in either order.
 pub(super) fn timing(parser: &mut Parser) -> ParseResult<ReferenceTiming> {
     let deferrable = [("deferrable", true), ("not deferrable", false)];
     let mut is_deferrable = parser.choose(&deferrable);
@@ -657,7 +657,7 @@ pub(super) fn timing(parser: &mut Parser) -> ParseResult<ReferenceTiming> {
     })
 }
 
-/// Returns the phrase that maps to `value` in a table of choices for [`Grammar::choose`].
+/// Returns the SQL keywords that are paired with `value` in `choices`. This is the reverse of [`Grammar::choose`].
 pub(super) fn phrase_of<T: PartialEq>(choices: &[(&'static str, T)], value: &T) -> &'static str {
     let found = choices.iter().find(|(_, choice)| choice == value);
     found.map_or("", |(phrase, _)| phrase)

@@ -39,7 +39,7 @@ pub enum GroupSource {
 pub enum Start {
     Beginning,
     End,
-    /// An offset of a topic, or a commit timestamp of a stream.
+    /// An explicit position: an offset in a topic, or a commit timestamp in a change stream.
     At(u64),
 }
 

@@ -45,7 +45,7 @@ pub struct Attribute {
 #[derive(Debug, Clone, PartialEq)]
 pub enum DomainClause {
     Default(Expr),
-    /// `NOT NULL` or `NULL`.
+    /// A domain's `NOT NULL` clause if true, or its `NULL` clause if false.
     NotNull(bool),
     Check(Option<Ident>, Expr),
 }

@@ -58,9 +58,8 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// Like [`BatchBuilder::push`], but takes the bytes of a stored column, as
-    /// [`RowView::column_bytes`](crate::row::RowView) returns them. Both the stored column and the batch's column must be
-    /// of `data_type`.
+    /// Like [`BatchBuilder::push`], but takes the value as encoded bytes, as [`RowView::column_bytes`](crate::row::RowView)
+    /// returns them. `data_type` must be the type of both the encoded value and the batch's column.
     #[inline(always)]
     pub fn push_stored(
         &mut self,
@@ -77,7 +76,7 @@ impl BatchBuilder {
         self.push(column, ValueRef::from(value))
     }
 
-    /// Closes the row.
+    /// Completes the current row of the batch.
     #[inline]
     pub fn end_row(&mut self) {
         self.rows += 1;

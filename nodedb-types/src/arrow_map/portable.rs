@@ -10,7 +10,8 @@ use crate::failure::Result;
 use crate::value::{DataType, Element, Value};
 use crate::{json, text};
 
-/// Returns the type in which a column is sent to other processes, which lack the definitions of enums and row types.
+/// Returns the type to use when a column is sent to another process. Enums and row types are replaced, because other
+/// processes lack their definitions.
 pub fn portable_type(data_type: DataType) -> DataType {
     match data_type {
         DataType::Record(_) => JSON,
@@ -22,7 +23,8 @@ pub fn portable_type(data_type: DataType) -> DataType {
     }
 }
 
-/// Converts a column to its [`portable_type`], in the Arrow layout of that type.
+/// Converts an Arrow column to its [`portable_type`], which other processes can read without the definitions of enums and
+/// row types.
 pub fn portable(array: &dyn ArrowArray, data_type: DataType) -> Result<ArrayRef> {
     let to = portable_type(data_type);
     let mut builder = BatchBuilder::new(&[(String::new(), to)]);
@@ -34,7 +36,8 @@ pub fn portable(array: &dyn ArrowArray, data_type: DataType) -> Result<ArrayRef>
     Ok(builder.finish()?.column(0).clone())
 }
 
-/// Converts a value of `data_type` to its [`portable_type`].
+/// Converts a value to its [`portable_type`], which other processes can read without the definitions of enums and row
+/// types.
 pub fn portable_value(value: Value, data_type: DataType) -> Result<Value> {
     match data_type.needs_definition() {
         true => converted(value, portable_type(data_type), json::write_text),

@@ -6,7 +6,7 @@ const DAY_SECONDS: i64 = 86_400;
 /// The rules of a zone that names none: those of the United States since 2007.
 const DEFAULT: &str = ",M3.2.0,M11.1.0";
 
-/// When daylight saving begins and ends.
+/// The rules of a POSIX time zone for when daylight saving time begins and ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Rules([Change; 2]);
 

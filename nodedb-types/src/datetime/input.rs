@@ -114,13 +114,13 @@ fn infinite(text: &str) -> Option<i64> {
     word.eq_ignore_ascii_case("infinity").then_some(micros)
 }
 
-/// The parsed text of a `time` or a `timetz`.
+/// The result of parsing the text of a `time` or a `timetz`.
 pub struct TimeOfDay {
     /// Microseconds since midnight.
     pub micros: i64,
     /// The offset in seconds east of UTC, if the text has a time zone.
     pub offset: Option<i32>,
-    /// Midnight of the text's date as a timestamp, if the text has a date.
+    /// If the parsed text includes a date, the timestamp of midnight on that date.
     pub midnight: Option<i64>,
 }
 
@@ -667,8 +667,8 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// Converts the digits after the decimal point of a second to microseconds. More than six digits are rounded through a
-/// float.
+/// Converts the fractional digits of a second to microseconds. More than six digits are rounded with floating-point
+/// arithmetic.
 pub(super) fn micros_of_fraction(digits: &str) -> i64 {
     if digits.len() > 6 {
         let fraction: f64 = ["0.", digits].concat().parse().unwrap_or_default();

@@ -36,13 +36,13 @@ pub use zone::TimeZone;
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 
-/// First day of the calendar that is accepted: 4714-11-24 BC, Julian day 0.
+/// The earliest supported date, 4714-11-24 BC (Julian day 0), in days since 1970-01-01.
 pub const DATE_MIN: i32 = -2_440_588;
-/// Last day accepted: 5874897-12-31.
+/// The latest supported date, 5874897-12-31, in days since 1970-01-01.
 pub const DATE_MAX: i32 = 2_145_042_905;
-/// First microsecond of [`DATE_MIN`].
+/// The earliest supported timestamp: midnight at the start of [`DATE_MIN`].
 pub const TIMESTAMP_MIN: i64 = DATE_MIN as i64 * DAY_US;
-/// Last microsecond accepted.
+/// The latest supported finite timestamp, in microseconds since 1970-01-01.
 pub const TIMESTAMP_MAX: i64 = i64::MAX - 1;
 
 /// Whether a timestamp is neither `infinity` nor `-infinity`.
@@ -128,7 +128,7 @@ fn write_time(micros: u64, out: &mut String) {
     }
 }
 
-/// Appends `YYYY-MM-DD`, with ` BC` before the year 1.
+/// Appends a date as `YYYY-MM-DD`. Dates earlier than the year 1 get the suffix ` BC`.
 pub fn format_date(days: i32, out: &mut String) {
     if !is_finite_date(days) {
         write_infinity(days < 0, out);
@@ -147,7 +147,7 @@ pub fn format_timestamptz(micros: i64, out: &mut String) {
     write_timestamp(micros, "+00", out);
 }
 
-/// Appends the local time of a zone with its offset: `YYYY-MM-DD HH:MM:SS[.ffffff]+HH[:MM[:SS]]`.
+/// Appends a timestamp as local time in `zone`, followed by the UTC offset: `YYYY-MM-DD HH:MM:SS[.ffffff]+HH[:MM[:SS]]`.
 pub fn format_timestamptz_in(micros: i64, zone: &TimeZone, out: &mut String) {
     if !is_finite(micros) {
         return write_infinity(micros < 0, out);

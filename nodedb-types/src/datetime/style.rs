@@ -46,8 +46,11 @@ pub struct DateStyle {
 }
 
 impl DateStyle {
-    /// Applies a `DateStyle` value such as `SQL, DMY` to this style. If `words` omits the format or the order, the current
-    /// one is kept, or is taken from `initial` if `words` contains `default`. `None` for unknown or conflicting words.
+    /// Returns the style that results from setting `DateStyle` to `words`, such as `SQL, DMY`. `None` for unknown or
+    /// conflicting words.
+    ///
+    /// An omitted format or order keeps its current value. If `words` contains `default`, the omitted part comes from
+    /// `initial` instead.
     pub fn changed(self, words: &str, initial: DateStyle) -> Option<DateStyle> {
         let (mut base, mut format, mut order) = (self, None, None);
         for word in words.split(',').filter(|_| !words.trim().is_empty()) {

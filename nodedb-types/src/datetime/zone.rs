@@ -81,7 +81,7 @@ impl TimeZone {
         }
     }
 
-    /// Every zone of the IANA database, by name.
+    /// Iterates over all time zones of the IANA database, sorted by name.
     pub fn all() -> impl Iterator<Item = TimeZone> {
         NAMES.iter().copied().map(TimeZone::Named)
     }
@@ -201,7 +201,7 @@ impl TimeZone {
         (seconds, abbreviation.into())
     }
 
-    /// Seconds east of UTC at a moment.
+    /// Returns the zone's offset at the given Unix time, in seconds east of UTC.
     pub fn offset_at(&self, unix_seconds: i64) -> i32 {
         match self {
             TimeZone::Fixed { seconds, .. } => *seconds,
@@ -230,8 +230,10 @@ impl TimeZone {
         shifted(micros, i64::from(offset))
     }
 
-    /// Converts a local time to UTC. As in PostgreSQL, a time that a clock change skips uses the offset before the change,
-    /// and a time that occurs twice uses the offset after it. Fails with 22008 if the result is out of range.
+    /// Converts a local time to UTC. Fails with 22008 if the result is out of range.
+    ///
+    /// Clock changes are handled as in PostgreSQL. A skipped local time uses the offset from before the change, and a
+    /// repeated local time uses the offset from after it.
     pub fn moment(&self, local_micros: i64) -> Result<i64> {
         let local = local_micros.div_euclid(1_000_000);
         // No offset is as far as a day, so these lie on either side of a change near the time.

@@ -21,16 +21,16 @@ const LATITUDE_MAX: f64 = 80.0;
 const MARGIN: f64 = 1e-11;
 const DEGREES_MARGIN: f64 = 1e-9;
 
-/// A circle on the globe, divided into bands of latitude. Each band stores the least and greatest half-width of the circle
-/// in it.
+/// A lookup table for fast point-in-circle tests on the globe. It divides the circle into bands of latitude, and stores the
+/// circle's minimum and maximum half-width in each band.
 #[derive(Clone, Debug)]
 pub(super) struct Bands(Box<Table>);
 
 impl Bands {
     /// Divides a circle into bands of latitude. `None` if the circle is near a pole.
     ///
-    /// `centre` and `reach`, the circle's extent to the north and south, are in degrees. `inner` and `outer` are angles
-    /// from the centre in radians: points within `inner` are inside, and points beyond `outer` are outside.
+    /// `centre` is in degrees. `reach` is how many degrees the circle extends to the north and to the south. Points within
+    /// the angle `inner` of the centre are inside, and points beyond `outer` are outside; both angles are in radians.
     pub(super) fn new(centre: (f64, f64), reach: f64, inner: f64, outer: f64) -> Option<Bands> {
         let (longitude, latitude) = centre;
         let (south, north) = (latitude - reach, latitude + reach);

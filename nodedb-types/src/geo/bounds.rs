@@ -49,7 +49,7 @@ pub fn has(a: &Bounds, c: Coord) -> bool {
     a[0] <= c.x && c.x <= a[2] && a[1] <= c.y && c.y <= a[3]
 }
 
-/// A lower bound of the distance between two boxes: the larger gap along an axis.
+/// Returns a lower bound of the distance between two boxes: the larger of their horizontal and vertical gaps.
 #[inline]
 pub fn gap(a: &Bounds, b: &Bounds) -> f64 {
     let (x, y) = (
@@ -74,8 +74,8 @@ pub fn single_precision([x0, y0, x1, y1]: Bounds) -> Bounds {
     [down(x0), down(y0), -down(-x1), -down(-y1)]
 }
 
-/// Expands a search box to allow for rounding. If another box intersects `bounds` after both are rounded by
-/// [`single_precision`], then its unrounded form intersects the result.
+/// Expands a search box so that an exact search finds every box that would intersect `bounds` if both were rounded by
+/// [`single_precision`].
 pub fn for_single_precision(bounds: Bounds) -> Bounds {
     let [x0, y0, x1, y1] = single_precision(bounds);
     let down = |c: f64| f64::from((c as f32).next_down());

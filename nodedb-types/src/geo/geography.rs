@@ -85,7 +85,7 @@ pub fn check_radius(radius: f64) -> Result<()> {
     }))
 }
 
-/// All points within a radius of a centre.
+/// A circle on the globe: all points within a given distance in metres of a centre.
 #[derive(Clone, Debug)]
 pub struct Circle {
     centre: LonLat,
@@ -144,8 +144,8 @@ impl Circle {
             .unwrap_or_else(|| distance_m(self.centre, (lon, lat)) <= self.radius_m)
     }
 
-    /// Returns the result of [`Circle::contains`] without computing the exact distance. `None` for a point too near the rim
-    /// to decide that way.
+    /// A fast form of [`Circle::contains`] that does not compute the exact distance. Returns `None` if the point is too
+    /// close to the circle's edge to decide.
     #[inline]
     pub fn decide(&self, lon: f64, lat: f64) -> Option<bool> {
         if (lat - self.centre.1).abs() > self.latitude_reach {
@@ -205,15 +205,17 @@ impl Circle {
     }
 }
 
-/// The precomputed latitude bands of a circle: the fast part of [`Circle::decide`].
+/// The precomputed latitude bands of a circle, for fast point-in-circle tests. [`Circle::decide`] uses them as its fast
+/// path.
 #[derive(Clone, Copy, Debug)]
 pub struct Prepared<'a> {
     bands: &'a Bands,
 }
 
 impl Prepared<'_> {
-    /// Returns whether a point is certainly inside the circle, and whether it is certainly outside. If both are false, the
-    /// caller must use [`Circle::decide`]. It does not branch on the point's position, which would be unpredictable.
+    /// Tests a point against the circle, and returns the pair (certainly inside, certainly outside). If both are false, the
+    /// caller must use [`Circle::decide`]. The test avoids branches on the point's position, which the processor could not
+    /// predict.
     #[inline]
     pub fn decide(&self, lon: f64, lat: f64) -> (bool, bool) {
         self.bands.decide_any(lon, lat)

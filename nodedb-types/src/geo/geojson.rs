@@ -18,7 +18,8 @@ use crate::failure::{Failure, Result};
 use crate::limits::GEOMETRY_DEPTH_MAX;
 use crate::sqlstate::SqlState;
 
-/// The default number of decimals in `ST_AsGeoJSON`: a tenth of a millimetre on the ground.
+/// The default number of decimal places in the output of `ST_AsGeoJSON`. It gives a precision of a tenth of a millimetre on
+/// the ground.
 pub const DECIMALS: usize = 9;
 
 /// Parses a GeoJSON geometry. Fails with 22023 if the text is not one, and with 0A000 if a point has a third coordinate.

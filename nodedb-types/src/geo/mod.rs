@@ -41,7 +41,7 @@ pub const SRID_WGS84: i32 = 4326;
 /// The largest SRID that PostGIS allows users to use.
 pub const SRID_MAX: i32 = 999_999;
 
-/// The subtype that a spatial column may require.
+/// A kind of geometry, such as point or polygon. A spatial column can be restricted to one kind.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Kind {
     Point = 1,
@@ -83,7 +83,7 @@ impl Kind {
             .find(|k| k.name().eq_ignore_ascii_case(name))
     }
 
-    /// The number of the kind in WKB.
+    /// Returns the WKB type code of this kind of geometry.
     pub fn code(self) -> u32 {
         self as u32
     }
@@ -144,7 +144,7 @@ impl Geometry {
         }
     }
 
-    /// A box as a polygon.
+    /// Converts a bounding box to a rectangular polygon.
     pub fn rectangle([x0, y0, x1, y1]: bounds::Bounds, srid: i32) -> Result<Geometry> {
         let ring = vec![(x0, y0), (x0, y1), (x1, y1), (x1, y0), (x0, y0)];
         Geometry::of_shape(Shape::Polygon(polygon(vec![ring.into()])), srid)
@@ -209,7 +209,7 @@ impl Geometry {
         }
     }
 
-    /// Canonical EWKB, as stored.
+    /// Encodes the geometry as canonical EWKB, which is its stored form.
     pub fn to_ewkb(&self) -> Vec<u8> {
         ewkb::encode(self)
     }
@@ -275,7 +275,7 @@ pub fn parse_text(text: &str, geography: bool, kind: Option<Kind>) -> Result<Vec
     Ok(geometry.to_ewkb())
 }
 
-/// Appends stored EWKB as upper-case hexadecimal digits, the text output of a column.
+/// Appends stored EWKB as upper-case hexadecimal digits. This is the text output format of a spatial column.
 pub fn push_hex(ewkb: &[u8], out: &mut String) {
     out.push_str(&hex::encode_upper(ewkb));
 }

@@ -41,8 +41,8 @@ pub enum Role {
     Ring,
 }
 
-/// One straight segment of a shape. Only the segment of a point has zero length; a line or ring of zero length counts as a
-/// point.
+/// One straight segment of a shape. A point is represented as a segment of zero length, and so is a whole line or ring of
+/// zero length. All other segments have a positive length.
 #[derive(Clone, Copy, Debug)]
 pub struct Segment {
     pub a: Coord,
@@ -336,7 +336,7 @@ impl Prepared {
         })
     }
 
-    /// [`Prepared::search`] for the segments whose boxes meet `area`.
+    /// Like [`Prepared::search`], but visits the segments whose bounding boxes intersect `area`.
     pub fn near(&self, area: &Bounds, visit: impl FnMut(usize, &Segment) -> bool) -> bool {
         self.search(|bounds| bounds::meet(bounds, area), visit)
     }

@@ -172,8 +172,8 @@ fn locate_on(shape: &Prepared, s: &Segment, c: Coord, is_rounded: bool) -> Locat
     }
 }
 
-/// A named spatial relation between two shapes. Shapes without a common point can only be `Disjoint`, and also `Equals` if
-/// both are empty.
+/// A named spatial relation between two shapes, such as `Contains` or `Touches`. For shapes without a common point only
+/// `Disjoint` holds, except that two empty shapes also satisfy `Equals`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Relation {
     Intersects,

@@ -66,14 +66,16 @@ pub(super) fn common_point(s: &Segment, t: &Segment) -> Coord {
     }
 }
 
-/// Describes how a piece of a segment lies relative to one shape: whether the shape's area is to its left or right, and
-/// whether it runs along one of the shape's lines.
+/// The position of a piece of a split segment relative to one shape. It records on which sides of the piece the shape's
+/// interior lies, and whether the piece runs along one of the shape's lines.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Cover {
-    /// Whether the shape's area lies on the left of the piece. The field `right` is for the other side.
+    /// Whether the shape's area lies directly to the left of this piece of the segment. The field `right` is for the other
+    /// side.
     pub left: bool,
     pub right: bool,
-    /// If the piece runs along a line of the shape, the index of the first such line segment.
+    /// The index of the first line segment of the shape that this piece overlaps. `None` if the piece does not run along
+    /// any of the shape's lines.
     pub line: Option<usize>,
 }
 
@@ -138,7 +140,8 @@ impl<'a, const N: usize> Splitter<'a, N> {
         }
     }
 
-    /// Fills `pieces` and `contacts` for a segment of a line or ring.
+    /// Splits the segment `s` of a line or ring where it meets the shapes. The results are stored in `pieces` and
+    /// `contacts`.
     pub fn split(&mut self, s: &Segment) {
         let along = s.b - s.a;
         let position = |c: Coord| match along.x.abs() >= along.y.abs() {

@@ -68,8 +68,8 @@ impl Numeric {
         wanted.clamp(0, NUMERIC_PRECISION_MAX.into())
     }
 
-    /// Returns both values as unscaled integers with a common scale, and that scale. `None` unless both are narrow (at most
-    /// 38 digits) and the integers fit an `i128`.
+    /// Rescales both values to a common scale. Returns the two unscaled integers and that scale. `None` if a value is not
+    /// finite or has more than 38 digits, or if a rescaled integer does not fit an `i128`.
     #[inline]
     pub(super) fn aligned(&self, other: &Numeric) -> Option<(i128, i128, u8)> {
         let ((a, own), (b, others)) = (self.narrow()?, other.narrow()?);
@@ -226,7 +226,8 @@ impl Numeric {
         }
     }
 
-    /// Rounded half away from zero to `scale` digits after the point. A negative scale rounds before the point.
+    /// Rounds to `scale` digits after the decimal point, half away from zero. A negative scale rounds to tens, hundreds and
+    /// so on.
     #[inline]
     pub fn round(&self, scale: i32) -> Result<Numeric> {
         match self.0 {

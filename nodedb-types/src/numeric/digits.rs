@@ -7,7 +7,7 @@ use crate::budget;
 use crate::failure::Result;
 use crate::limits::{NUMERIC_SCALE_MAX, NUMERIC_WHOLE_DIGITS_MAX};
 
-/// `digits / 10^scale`. The scale may be negative.
+/// A finite decimal held as a string of digits. Its magnitude is `digits / 10^scale`, and the scale may be negative.
 pub(crate) struct Digits {
     pub is_negative: bool,
     /// The decimal digits in ASCII, without leading zeros. Empty for zero.
@@ -57,7 +57,7 @@ impl Digits {
         Ok(Numeric(Form::Wide(text.into())))
     }
 
-    /// The power of ten of the first digit; 0 for zero.
+    /// Returns the decimal exponent of the first digit, or 0 if the value is zero.
     pub(crate) fn weight(&self) -> i64 {
         match self.digits.len() {
             0 => 0,

@@ -39,7 +39,7 @@ pub const START_ROLE: usize = 4;
 pub const END_ROLE: usize = 5;
 pub const VERSION: usize = 6;
 
-/// The value that a still current row version has as its end time (`infinity`) and as its end commit.
+/// The end time (`infinity`) and end commit of a row version that is still current, in a system-versioned table.
 pub const OPEN: i64 = i64::MAX;
 /// The placeholder for the time of an uncommitted change: 9999-12-31 23:59:59.999999 UTC.
 pub const PENDING_US: i64 = 253_402_300_799_999_999;
@@ -61,7 +61,8 @@ pub struct Versioning {
 }
 
 impl Versioning {
-    /// The earliest time from which the history is still complete at `now_us`, given its retention period.
+    /// Returns the earliest time from which the table's history is complete. It takes into account the retention period,
+    /// counted back from `now_us`.
     pub fn horizon_us(&self, now_us: i64) -> i64 {
         let kept = self
             .retention
@@ -109,8 +110,8 @@ impl Collection {
         Some(history)
     }
 
-    /// For the history of a system-versioned table, the position of the first versioning column ([`COLUMNS`]). `None` for
-    /// other collections. Cores can call this too.
+    /// If this collection is the history of a system-versioned table, returns the position of its first versioning column
+    /// ([`COLUMNS`]). `None` for other collections. It also works on the reduced definition that cores receive.
     #[inline]
     pub fn history_columns(&self) -> Option<usize> {
         let last = *self.key.last()?;
@@ -126,7 +127,8 @@ impl Collection {
 }
 
 impl Index {
-    /// Returns the matching index on the table's history collection. That index enforces no constraint.
+    /// For an index of a system-versioned table, returns the matching index on the table's history collection. The returned
+    /// index enforces no constraint.
     pub fn of_history(&self, history: CollectionId) -> Option<Index> {
         let mut index = Index {
             id: self.properties.history?,
@@ -139,8 +141,9 @@ impl Index {
     }
 }
 
-/// Returns how many bytes must stay free in a row so that it can grow later. This is 0, except for a current version in a
-/// system-versioned table's history, which grows when it ends. Fails with XX001 for a malformed row.
+/// Returns the headroom in bytes that a row needs in order to grow later. In the history of a system-versioned table, a
+/// current row version needs headroom, because it grows when it is superseded. Other rows need 0. Fails with XX001 for a
+/// malformed row.
 pub fn room_to_end(of: &Collection, row: &[u8]) -> Result<usize> {
     let Some(first) = of.history_columns() else {
         return Ok(0);
@@ -150,9 +153,10 @@ pub fn room_to_end(of: &Collection, row: &[u8]) -> Result<usize> {
     Ok(if is_current { VERSION_END_BYTES } else { 0 })
 }
 
-/// Stamps an encoded version of a system-versioned row with `commit_ts`, replacing the placeholders for its time and
-/// commit. `None` if the row has no placeholders. `first` comes from [`Collection::history_columns`]. Fails with XX001 for
-/// a malformed row.
+/// Returns a copy of a system-versioned row in which the placeholders for its commit time and commit timestamp are filled
+/// in from `commit_ts`. `None` if the row has no placeholders.
+///
+/// `first` comes from [`Collection::history_columns`]. Fails with XX001 for a malformed row.
 pub fn stamped(row: &[u8], first: usize, commit_ts: CommitTs) -> Result<Option<Vec<u8>>> {
     let (view, mut stamped) = (RowView::new(row)?, None);
     let (time, commit) = (

@@ -41,7 +41,7 @@ pub struct Partitioning {
 /// The parent table and the bound of a partition.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Partition {
-    /// The [`crate::Collection::first_id`] of the partitioned table.
+    /// The original id ([`crate::Collection::first_id`]) of the partitioned table that this partition belongs to.
     pub parent: CollectionId,
     /// The partition's bound, with its values encoded as keys.
     pub bound: Bound<Vec<u8>>,
@@ -184,7 +184,8 @@ impl Bound<Vec<u8>> {
         }
     }
 
-    /// Whether a row could belong to both partitions. For two hash bounds, one modulus must be a factor of the other.
+    /// Whether a row could fall within both partition bounds. If both are hash bounds, the caller must ensure that one
+    /// modulus divides the other.
     pub fn overlaps(&self, other: &Self) -> bool {
         match (self, other) {
             (Bound::Default, Bound::Default) => true,

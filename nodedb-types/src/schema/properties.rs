@@ -29,8 +29,8 @@ pub struct TableProperties {
     pub period: Option<Period>,
 }
 
-/// `PERIOD FOR name (start, end)`: the valid time of a row, with an exclusive end. The table has a check constraint of the
-/// same name.
+/// An application-time period, declared as `PERIOD FOR name (start, end)`. It is the time during which a row is valid,
+/// excluding the end. The table also gets a check constraint with the period's name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Period {
     pub name: String,
@@ -51,11 +51,11 @@ pub struct Embedding {
     pub model: CollectionId,
 }
 
-/// `WITH (sync = true)`: replicas push changes to the table and pull its rows.
+/// The settings of a table that has `WITH (sync = true)`. Replicas can push changes to such a table and pull its rows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Synced {
-    /// The table's sync epoch. The stamps that sync keeps for merging each row are stored under it, so a new epoch
-    /// invalidates all old stamps. The value 0 requests a new epoch.
+    /// The table's sync epoch. Sync keys its per-row merge metadata (stamps) by the epoch, so changing the epoch
+    /// invalidates all of that metadata. The value 0 requests a new epoch.
     pub epoch: u64,
     /// The positions of the counter columns, whose concurrent changes are added together.
     pub counters: Vec<usize>,
@@ -71,7 +71,7 @@ pub struct Subscribed {
     pub name: String,
     pub connection: Connection,
     pub is_enabled: bool,
-    /// The table's name on the server, as SQL.
+    /// The name of the replicated table on the remote server, as SQL.
     pub remote: String,
     /// The SQL condition that selects the rows to replicate from the server.
     pub condition: Option<String>,
@@ -88,7 +88,8 @@ impl std::fmt::Debug for Connection {
 }
 
 impl TableProperties {
-    /// Whether sync must learn the old and new values of every write.
+    /// Whether the table is synced to replicas or subscribes to another server. If so, sync needs the old and new values of
+    /// every write.
     pub fn takes_part_in_sync(&self) -> bool {
         self.synced.is_some() || self.subscribed.is_some()
     }
@@ -108,8 +109,8 @@ pub enum ReplicaIdentity {
 pub struct IndexProperties {
     /// The access method named in the index definition, if a different method implements the index.
     pub method: Option<String>,
-    /// The operator class that the definition names for each column. Empty unless the index is implemented by another
-    /// method that does not support these classes.
+    /// The operator class that the index definition names for each column. It is filled only if a substitute method
+    /// implements the index and does not support these classes.
     pub classes: Vec<Option<String>>,
     pub storage: StorageParameters,
     pub exclusion: Option<Exclusion>,

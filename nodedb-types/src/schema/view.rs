@@ -28,7 +28,7 @@ impl CheckOption {
     }
 }
 
-/// `CREATE VIEW … WITH (…)`. An option that was never set is `None`.
+/// The options of a view, from `CREATE VIEW … WITH (…)`. An option that was never set is `None`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ViewOptions {
     pub check: Option<CheckOption>,
@@ -98,7 +98,8 @@ pub struct Materialized {
     pub reads: Vec<(RelationName, usize)>,
     /// Whether the materialized view has been populated. It is false after `WITH NO DATA`, and reading the view then fails.
     pub is_populated: bool,
-    /// For an incremental view, the consumer that maintains it.
+    /// The id of the background consumer that keeps an incremental materialized view up to date. `None` for other
+    /// materialized views.
     pub consumer: Option<CollectionId>,
 }
 
@@ -112,7 +113,8 @@ impl Collection {
         }
     }
 
-    /// For an incremental view, the consumer that maintains it.
+    /// Returns the id of the background consumer that keeps an incremental materialized view up to date. `None` for other
+    /// collections.
     pub fn consumer(&self) -> Option<CollectionId> {
         self.materialized.as_ref()?.consumer
     }

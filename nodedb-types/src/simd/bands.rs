@@ -8,7 +8,7 @@
 use std::sync::OnceLock;
 
 pub const BANDS: usize = 64;
-/// The number of points that are tested in one batch.
+/// The number of points in one batch of a SIMD point-in-circle test.
 pub const ROW: usize = 64;
 
 /// A batch of points, each as longitude and latitude in degrees.
@@ -20,14 +20,16 @@ pub struct Table {
     /// The longitude of the circle's centre, in degrees.
     pub longitude: f64,
     pub latitude: f64,
-    /// A point whose latitude differs from the centre's by more than this many degrees is certainly outside.
+    /// The circle's extent to the north and south of its centre, in degrees of latitude. A point beyond it is certainly
+    /// outside the circle.
     pub reach: f64,
-    /// The latitude at which the first band begins. From there on, there are `per_degree` bands for each degree.
+    /// The latitude of the southern edge of the circle's first band. The bands continue northwards, with `per_degree` bands
+    /// in each degree.
     pub south: f64,
     pub per_degree: f64,
-    /// Two distances from the circle's centre for each latitude band, in degrees of longitude. A point within the first
-    /// distance is certainly inside, and a point beyond the second is certainly outside. The first is negative if no point
-    /// of the band is certainly inside.
+    /// The circle's inner and outer half-width in each latitude band, in degrees of longitude. A point within the inner
+    /// half-width of the centre is certainly inside, and a point beyond the outer one is certainly outside. The inner
+    /// half-width is negative if no point of the band is certainly inside.
     pub widths: [[f64; 2]; BANDS],
 }
 

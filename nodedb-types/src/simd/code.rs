@@ -6,9 +6,10 @@
 
 use std::sync::OnceLock;
 
-/// A kernel for the dot product of unsigned 4-bit numbers with an 8-bit query. The first slice packs two numbers into each
-/// byte. The second slice has the query elements for the low nibbles, and the third those for the high nibbles. All three
-/// have the same length.
+/// A kernel that computes the dot product of a vector of unsigned 4-bit numbers with an 8-bit query vector.
+///
+/// The arguments are the vector (two numbers per byte), the query elements for the low nibbles, and the query elements for
+/// the high nibbles. All three slices have the same length.
 pub type Dot = fn(&[u8], &[i8], &[i8]) -> i32;
 
 /// Returns the fastest dot product kernel that this processor supports.

@@ -32,19 +32,21 @@ pub fn bytes_of(v: &[f32]) -> &[u8] {
     unsafe { std::slice::from_raw_parts(v.as_ptr().cast::<u8>(), size_of_val(v)) }
 }
 
-/// Sum of products.
+/// Returns the dot product of `a` and the stored vector `b`, which is given as little-endian `f32` bytes.
 pub fn dot(a: &[f32], b: &[u8]) -> f32 {
     debug_assert_eq!(size_of_val(a), b.len());
     (table().dot)(bytes_of(a), b)
 }
 
-/// Sum of squared differences.
+/// Returns the squared Euclidean distance between `a` and the stored vector `b`, which is given as little-endian `f32`
+/// bytes.
 pub fn l2_squared(a: &[f32], b: &[u8]) -> f32 {
     debug_assert_eq!(size_of_val(a), b.len());
     (table().l2_squared)(bytes_of(a), b)
 }
 
-/// Sum of absolute differences.
+/// Returns the L1 distance (the sum of absolute differences) between `a` and the stored vector `b`, which is given as
+/// little-endian `f32` bytes.
 pub fn l1(a: &[f32], b: &[u8]) -> f32 {
     debug_assert_eq!(size_of_val(a), b.len());
     (table().l1)(bytes_of(a), b)

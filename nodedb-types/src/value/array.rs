@@ -20,7 +20,7 @@ use crate::row::{self, ValueRef};
 use crate::sqlstate::SqlState;
 use crate::value::{DataType, Value};
 
-/// The element type of an array. Only types whose definition has an array type can be elements.
+/// The element type of an array. A type can be an element only if it has a corresponding array type.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Element {
     Bool,
@@ -247,8 +247,8 @@ impl Array {
         self.view().word(0) & SHAPED == 0
     }
 
-    /// Appends the elements in their [output form](Array::shown), using `write` for each. `open`, `separator` and `close`
-    /// delimit the items of each dimension.
+    /// Appends the array as nested lists, one level per dimension. Each list is delimited by `open`, `separator` and
+    /// `close`. `write` formats each element, which it receives in its [output form](Array::shown).
     pub fn write_nested(
         &self,
         [open, separator, close]: [&str; 3],

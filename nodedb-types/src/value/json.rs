@@ -30,12 +30,12 @@ pub const DEPTH_MAX: usize = 512;
 /// digits.
 pub const EXPANSION_MAX: usize = 64 << 10;
 
-/// A document in memory. Numbers are kept as their canonical text.
+/// A parsed JSON document. Numbers are kept as their canonical text.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Json {
     Null,
     Bool(bool),
-    /// An exact decimal in PostgreSQL's spelling.
+    /// A JSON number, as exact decimal text in the form that PostgreSQL prints.
     Number(String),
     String(String),
     Array(Vec<Json>),
@@ -94,7 +94,7 @@ impl Json {
     }
 }
 
-/// PostgreSQL's order of keys: shorter first, then by bytes.
+/// Compares two keys of a JSON object in PostgreSQL's order: shorter keys first, then bytewise.
 pub fn key_order(a: &str, b: &str) -> std::cmp::Ordering {
     a.len().cmp(&b.len()).then_with(|| a.cmp(b))
 }

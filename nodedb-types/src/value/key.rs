@@ -162,7 +162,7 @@ pub fn encode_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     escape(bytes, out);
 }
 
-/// The key bytes of one value.
+/// Encodes one value as an order-preserving key.
 pub fn of(value: &Value) -> Result<Vec<u8>> {
     // Exact for the commonest keys, which then need no second allocation to lose their slack.
     let bytes = match value {
@@ -178,7 +178,7 @@ pub fn of(value: &Value) -> Result<Vec<u8>> {
     Ok(out)
 }
 
-/// Returns the concatenated key bytes of several values.
+/// Encodes several values as one order-preserving key, by concatenating their keys.
 pub fn of_all<'a>(values: impl IntoIterator<Item = &'a Value>) -> Result<Vec<u8>> {
     let mut values = values.into_iter();
     let mut out = values.next().map_or_else(|| Ok(Vec::new()), of)?;
@@ -203,8 +203,8 @@ pub fn check_length(key: &[u8]) -> Result<()> {
     .with_hint("Values larger than this cannot be keys or be indexed by btree."))
 }
 
-/// Decodes one key from the start of `bytes`. Returns the value and the number of bytes read. The value equals the encoded
-/// one, but numerics and intervals are normalised. Fails with XX001 for bytes that [`encode`] did not write.
+/// Decodes one key from the start of `bytes`. Returns the value and the number of bytes read. Numerics and intervals come
+/// back normalised, but compare equal to the original. Fails with XX001 for bytes that [`encode`] did not write.
 pub fn decode(bytes: &[u8], data_type: &DataType) -> Result<(Value, usize)> {
     let mut rest = Rest { bytes };
     let value = match rest.array::<1>()? {

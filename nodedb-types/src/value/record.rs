@@ -118,14 +118,14 @@ impl Record {
         fields.iter().position(|field| field.name == name)
     }
 
-    /// The field at a position that counts from 0.
+    /// Returns the value of the field at the 0-based position `at`.
     pub fn get(&self, at: usize) -> Result<Value> {
         let field = self.own_fields()?.get(at).ok_or_else(undefined)?;
         let value = RowView::new(&self.bytes)?.column(field.slot, &field.data_type)?;
         Ok(value.to_owned())
     }
 
-    /// One value per field.
+    /// Returns the values of all fields of the row, in order.
     pub fn values(&self) -> Result<Vec<Value>> {
         let (fields, row) = (self.own_fields()?, RowView::new(&self.bytes)?);
         budget::spend(fields.len());

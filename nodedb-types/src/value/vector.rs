@@ -125,7 +125,8 @@ pub(crate) fn check_length_as(name: &str, dimensions: usize) -> Result<()> {
     }
 }
 
-/// Refuses a vector that does not fit a column `VECTOR(expected)`.
+/// Checks that a vector with `got` dimensions fits a column of type `VECTOR(expected)`. Fails with 22000 if the numbers
+/// differ.
 pub fn check_dimensions(expected: usize, got: usize) -> Result<()> {
     if expected == got {
         return Ok(());
@@ -170,7 +171,8 @@ pub fn distance_checked(metric: Metric, a: &[f32], b: &[f32]) -> Result<f64> {
     Ok(distance(metric, a, b))
 }
 
-/// Returns the sum of squares that the cosine distance uses. An index may store it with the vector.
+/// Returns the sum of the squares of a vector's elements, as the cosine distance needs it. An index may store the result
+/// with the vector.
 pub fn squared_norm(v: &[f32]) -> f32 {
     kernel::squared_norm(kernel::bytes_of(v))
 }
@@ -183,7 +185,7 @@ pub fn norm(v: &[f32]) -> f64 {
         .sqrt()
 }
 
-/// Cosine distance from the inner product and the two sums of squares.
+/// Computes the cosine distance of two vectors from their inner product `dot` and their squared norms `a` and `b`.
 pub(crate) fn cosine(dot: f32, a: f32, b: f32) -> f64 {
     let similarity = f64::from(dot) / (f64::from(a) * f64::from(b)).sqrt();
     // Rounding can leave the range by an ulp. NaN stays NaN: there is no direction.
@@ -215,8 +217,8 @@ impl Probe {
         &self.query
     }
 
-    /// Distance to a stored vector: little-endian f32 elements, four bytes each, any alignment.
-    /// Equal to [`distance`] of the same pair, bit for bit.
+    /// Returns the distance from the query vector to a stored vector. `stored` holds little-endian `f32` elements of four
+    /// bytes each, at any alignment. The result is bit for bit the same as that of [`distance`].
     pub fn distance(&self, stored: &[u8]) -> f64 {
         match self.metric {
             Metric::Cosine => self.cosine_with_norm(stored, kernel::squared_norm(stored)),

@@ -202,7 +202,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The number of list items and terms that were read.
+    /// The number of list items and predicate terms that have been read from the payload so far.
     pub(super) fn items(&self) -> usize {
         self.items
     }

@@ -19,7 +19,8 @@ pub struct Fetch {
 pub struct Budget {
     /// The maximum number of levels below the root.
     pub depth: u32,
-    /// The maximum total number of rows, assuming that every level returns as many rows as its limit allows.
+    /// The maximum total number of rows that a fetch may request. The total is computed as if every level returned as many
+    /// rows as its limit allows.
     pub rows: u64,
 }
 
@@ -37,8 +38,8 @@ pub struct Relation {
     pub name: String,
     /// Whether to fetch the rows that reference this row (`true`), or the one row that this row references (`false`).
     pub is_many: bool,
-    /// Selects the foreign key to follow if the two tables have several. It is the name of the key, or of one of its
-    /// referencing columns.
+    /// The foreign key to follow if the two tables are linked by several. Give either the name of the foreign key or the
+    /// name of one of its referencing columns.
     pub via: Option<String>,
     pub level: Level,
 }

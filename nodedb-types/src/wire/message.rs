@@ -29,7 +29,8 @@ impl Hello {
         w.finish()
     }
 
-    /// Reads only the version, which has the same place in the `Hello` of every version. Fails with 08P01.
+    /// Decodes only the protocol version from a `Hello` payload. The version is at the same offset in all protocol
+    /// versions. Fails with 08P01 if the payload is malformed.
     pub fn decode_version(payload: &[u8]) -> Result<u16> {
         Hello::read_version(&mut Reader::new(payload))
     }
@@ -61,8 +62,8 @@ impl Hello {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
     pub user: String,
-    /// The credential for a login without a password: an access token ([`crate::access_token`]), or the secret with which
-    /// the node's own process connects. Empty for a login by password.
+    /// The credential for a login without a password. It is either an access token ([`crate::access_token`]) or the secret
+    /// that the node's own process uses to connect. Empty for a login by password.
     pub pass: String,
     /// The client's SCRAM message, see [`crate::scram`].
     pub proof: String,
@@ -145,14 +146,14 @@ pub enum Request {
         keys: Vec<Value>,
     },
     Query(SetQuery),
-    /// Rows with their related rows.
+    /// Fetches rows together with the rows that are related to them through foreign keys.
     Fetch(Box<Fetch>),
     /// `COPY … FROM STDIN` or `COPY … TO STDOUT`. The data is in frames of [`Kind::Data`](super::Kind::Data).
     Copy {
         text: String,
     },
-    /// Like [`Request::Sql`], but a numeric parameter keeps its own type, as a literal does, instead of taking a type from
-    /// the context.
+    /// Like [`Request::Sql`], but the type of a numeric parameter is not inferred from the context. The parameter keeps its
+    /// own type, as a literal does.
     TypedSql {
         text: String,
         params: Vec<Value>,
@@ -194,8 +195,8 @@ pub struct SetQuery {
 /// A predicate of a set query, with SQL's three-valued logic.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Term {
-    /// A comparison (`=`, `<>`, `<`, `<=`, `>`, `>=`, `in`, `between`, `is null`) or a function
-    /// such as `text_match` or `st_dwithin`, by its lower-case name.
+    /// A call of a comparison or a function, identified by its lower-case name. The comparisons are `=`, `<>`, `<`, `<=`,
+    /// `>`, `>=`, `in`, `between` and `is null`. Functions include `text_match` and `st_dwithin`.
     Call {
         name: String,
         arguments: Vec<Argument>,
@@ -205,7 +206,7 @@ pub enum Term {
     Not(Box<Term>),
 }
 
-/// An argument of a call.
+/// An argument of a comparison or function call in a set query.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Argument {
     Column(String),
@@ -489,7 +490,7 @@ impl Request {
     }
 }
 
-/// The last message of an answer that succeeded.
+/// The final message of the server's reply to a successful request.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Done {
     /// PostgreSQL's command tag, such as `SELECT 10`.

@@ -30,14 +30,14 @@ pub use search::{Accuracy, Computed, Fusion, Ranking, SearchOptions};
 
 use crate::{Failure, Result, SqlState};
 
-/// First bytes of a `Hello`.
+/// The magic number with which a `Hello` message begins.
 pub const MAGIC: u32 = u32::from_le_bytes(*b"NDB1");
 /// The protocol's name in a TLS handshake (ALPN).
 pub const ALPN: &[u8] = b"ndb";
 /// The protocol version of this build. A client and a server must have the same one.
 pub const VERSION: u16 = 8;
-/// The command tag in the reply to a ping inside a transaction. In a failed transaction the tag is
-/// [`IN_FAILED_TRANSACTION`], and outside of a transaction it is empty.
+/// The command tag with which the server answers a ping inside an open transaction. In a failed transaction it answers
+/// [`IN_FAILED_TRANSACTION`], and outside of a transaction it answers with an empty tag.
 pub const IN_TRANSACTION: &str = "IN TRANSACTION";
 pub const IN_FAILED_TRANSACTION: &str = "IN FAILED TRANSACTION";
 /// Bytes of a frame's header.
@@ -66,7 +66,7 @@ pub enum Kind {
     Done = 17,
     /// To the client: a [`Failure`].
     Failed = 18,
-    /// To the client, before the last frame of an answer: a [`Notice`](crate::notice::Notice).
+    /// A [`Notice`](crate::notice::Notice) from the server to the client. It is sent before the last frame of a reply.
     Notice = 19,
 }
 
@@ -88,7 +88,8 @@ impl Kind {
     }
 }
 
-/// The header of a native protocol frame. Its own fields are validated, but the payload must still be checked against it.
+/// A decoded and validated frame header of the native protocol. The caller must still check the payload against the
+/// header's length and checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
     pub length: usize,
@@ -113,7 +114,7 @@ pub fn check_versions(client: u16, server: u16) -> Result<()> {
 }
 
 impl Header {
-    /// Reads a header. Fails with 08P01.
+    /// Decodes a frame header. Fails with 08P01 if it is malformed.
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header> {
         let word = |at: usize| {
             u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])

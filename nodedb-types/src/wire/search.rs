@@ -9,7 +9,7 @@ use crate::{Result, Value};
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Fusion {
     pub rankings: Vec<Ranking>,
-    /// The constant that is added to each rank.
+    /// The constant `k` of reciprocal rank fusion, which is added to each rank.
     pub k: Option<f64>,
     /// The number of rows that are taken from each ranking.
     pub depth: Option<u64>,
@@ -42,9 +42,9 @@ pub enum Computed {
         name: String,
         arguments: Vec<Argument>,
     },
-    /// `facet(column, limit) OVER ()`.
+    /// The facet counts of a column, like `facet(column, limit) OVER ()` in SQL.
     Facet { column: String, limit: Option<u64> },
-    /// `count(*) OVER ()`.
+    /// The total number of matching rows, like `count(*) OVER ()` in SQL.
     Total,
 }
 

@@ -60,8 +60,8 @@ fn add_leaves(maker: Maker, place: Place, value: &Json, keys: &mut Vec<Key>) {
     }
 }
 
-/// Appends the index keys of a JSON document. If the document contains another one (`@>`), its keys include all keys of the
-/// other.
+/// Appends the inverted index keys of a JSON document to `keys`. If document A contains document B (`@>`), the keys of A
+/// include all keys of B.
 pub(super) fn add_keys(maker: Maker, text: &str, keys: &mut Vec<Key>) -> Result<()> {
     let is_large = text.len() > INVERTED_BYTES_MAX;
     if is_large {

@@ -248,7 +248,8 @@ impl Analyzer {
         stems
     }
 
-    /// Returns the synonyms of a query word or phrase, if at least one of them has several words.
+    /// Returns the synonyms of a word or phrase in a query. Returns `None` unless at least one of the synonyms has several
+    /// words.
     pub(super) fn alternatives(&self, text: &str) -> Option<&[Box<str>]> {
         if self.phrase_groups.is_empty() || text.len() > 2 * SYNONYM_BYTES_MAX {
             return None;
@@ -272,7 +273,8 @@ impl Analyzer {
         }
     }
 
-    /// Whether stemming always keeps a token's first byte. The German stemmer, for example, changes that of `äpfel`.
+    /// Whether the stemmer always keeps a token's first byte. The German stemmer does not: it changes the first byte of
+    /// `äpfel`.
     pub(super) fn keeps_first_byte(&self) -> bool {
         let may_change =
             matches!(self.method, Method::Snowball(algorithm) if algorithm != Algorithm::English);
@@ -283,7 +285,8 @@ impl Analyzer {
         matches!(self.method, Method::Grams(_))
     }
 
-    /// Whether the columns have boosts. Without them a frequency is the number of occurrences.
+    /// Whether the index's columns have boosts (score weights). Without boosts, a token's frequency is simply its number of
+    /// occurrences.
     pub fn has_boosts(&self) -> bool {
         !self.boosts.is_empty()
     }
@@ -438,7 +441,7 @@ impl Tokenizer {
     }
 }
 
-/// Assigns positions to the tokens of a document. The positions of its n columns are interleaved: token p of column c gets
+/// Assigns positions to the tokens of a document that has n columns. The columns are interleaved: token p of column c gets
 /// position p · n + c. So a phrase cannot span two columns, and a position identifies its column.
 #[derive(Clone, Copy, Debug)]
 pub struct Positions {

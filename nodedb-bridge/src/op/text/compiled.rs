@@ -64,7 +64,7 @@ pub enum Leaf {
     Phrase(usize),
 }
 
-/// A sequence of adjacent words, or words that must occur in a certain column.
+/// A phrase in a compiled text query. It is a sequence of adjacent words, or words that are restricted to one column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Phrase {
     /// The words of the phrase, each as (offset from the first word, number of its query term). There is at least one.
@@ -87,8 +87,8 @@ impl Phrase {
         starts
     }
 
-    /// Filters the positions of the phrase's first word. If the phrase is restricted to a column, only positions in that
-    /// column are kept.
+    /// Takes the positions of the phrase's first word, and removes those outside the column that the phrase is restricted
+    /// to. Does nothing if the phrase may occur in any column.
     pub fn keep_starts(&self, positions: &mut Vec<u32>) {
         if let Some((column, columns)) = self.column {
             positions.retain(|position| position % columns == column);
@@ -516,7 +516,8 @@ impl Term {
     }
 }
 
-/// Keeps each `start` for which `positions` contains `start + offset`. Both lists are in ascending order.
+/// Keeps the start positions of a phrase at which a later word of the phrase also matches. A `start` is kept if `positions`
+/// contains `start + offset`. Both lists are in ascending order.
 pub fn keep_followed(starts: &mut Vec<u32>, offset: u32, positions: &[u32]) {
     let mut at = 0;
     starts.retain(|start| {

@@ -28,13 +28,13 @@ impl Fuzzy {
         }
     }
 
-    /// Whether the token is within the distance.
+    /// Whether `token` is within the allowed edit distance of the fuzzy word.
     pub fn is_near(&self, token: &str) -> bool {
         self.compare(token) == Ok(true)
     }
 
-    /// Returns whether `token` is within the edit distance. Also sets `next` to the string that a scan of sorted tokens can
-    /// skip to: no token between `token` and `next` matches.
+    /// Returns whether `token` is within the edit distance of the fuzzy word. Also sets `next` to a string that a scan of
+    /// sorted tokens can skip to, because no token between `token` and `next` matches.
     pub fn step(&self, token: &str, next: &mut String) -> bool {
         let compared = self.compare(token);
         next.clear();

@@ -27,7 +27,7 @@ pub struct Highlighter {
     column: Option<usize>,
 }
 
-/// A part of a text, and the marked words in it.
+/// An excerpt of a text, with the words that are to be highlighted in it.
 pub struct Fragment<'a> {
     text: &'a str,
     range: Range<usize>,
@@ -61,7 +61,8 @@ impl Highlighter {
         })
     }
 
-    /// Returns the whole text, or the window of `words_max` consecutive words that has the most distinct marked terms.
+    /// Chooses the excerpt of `text` to show. It is the window of `words_max` consecutive words that contains the most
+    /// distinct query terms. If `words_max` is `None`, it is the whole text.
     pub fn fragment<'a>(&self, text: &'a str, words_max: Option<usize>) -> Fragment<'a> {
         let words = self.words(text);
         let shown = match words_max {

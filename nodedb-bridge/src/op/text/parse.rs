@@ -39,10 +39,10 @@ enum Token {
     Leaf(Query),
 }
 
-/// Parses a query with operators. `columns` are the column names that may precede `:`.
+/// Parses a full-text query with operators. `columns` are the column names that may precede `:`.
 ///
-/// Only the first [`TERMS_MAX`] terms of a very long text are used. If such a text has OR or NOT, that could lose rows, so
-/// it fails with 54001. A query that is nested too deeply also fails with 54001.
+/// A very long query is truncated to its first [`TERMS_MAX`] terms. If it contains OR or NOT, it fails with 54001 instead,
+/// because truncating it could lose rows. A query that is nested too deeply also fails with 54001.
 pub fn parse(text: &str, columns: &[&str]) -> Result<Query> {
     let mut lexer = Lexer::new(text);
     let mut tokens = Vec::new();

@@ -57,7 +57,8 @@ impl SlopSearch {
         });
     }
 
-    /// Makes one pass over the words. Returns whether there is a match, or `None` if another pass is needed.
+    /// Runs one pass of the search for a phrase with slop. Returns whether the phrase matches, or `None` if another pass is
+    /// needed.
     pub fn step(&mut self) -> Option<bool> {
         for at in 0..self.words.len() {
             let repeated = self.words[at].repeats.map(|other| &self.words[other]);
@@ -77,7 +78,7 @@ impl SlopSearch {
         Some(true)
     }
 
-    /// Searches until there is a match or none is left.
+    /// Searches for the next match of the phrase, and returns whether there is one.
     pub fn find(&mut self) -> bool {
         loop {
             nodedb_types::budget::spend(self.words.len());

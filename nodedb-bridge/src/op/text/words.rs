@@ -22,8 +22,8 @@ use unicode_normalization::char::{
 use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The maximum length of a token that is stored unchanged, in bytes after lowercasing. A longer token is truncated and gets
-/// a hash appended, so that its length still fits into one byte in index snapshots.
+/// The maximum length in bytes of a lowercased token that is stored unchanged. A longer token is truncated and gets a hash
+/// appended. This lets index snapshots store a token's length in one byte.
 pub const TOKEN_BYTES_MAX: usize = 200;
 /// A hash and the sign before it, which is in no word.
 const HASH_BYTES: usize = 1 + 16;
@@ -63,7 +63,8 @@ pub enum Kind {
 }
 
 impl<'a> Token<'a> {
-    /// Returns the token's text for use in a prefix search. The hash that ends an overlong word is left out.
+    /// Returns the token's text for use in a prefix search. If an overlong word was truncated and had a hash appended, the
+    /// hash is left out.
     pub fn beginning(&self) -> &'a str {
         match self.text.len() > TOKEN_BYTES_MAX && self.kind == Kind::Word {
             true => &self.text[..self.text.len() - HASH_BYTES],
@@ -171,7 +172,7 @@ impl Cursor {
     }
 }
 
-/// Replaces the end of a word of more than [`TOKEN_BYTES_MAX`] bytes with a hash of the whole.
+/// Shortens a word that is longer than [`TOKEN_BYTES_MAX`] bytes, by replacing its end with a hash of the whole word.
 #[inline]
 pub(super) fn shorten(word: &mut String) {
     if word.len() > TOKEN_BYTES_MAX {

@@ -27,9 +27,9 @@ pub(super) enum Wanted {
     Aliases(Vec<String>),
     /// Names of catalog objects in the given schema, or else in the search path.
     Names(Names, Option<String>),
-    /// Functions, with an opening parenthesis.
+    /// Function names, each completed with an opening parenthesis.
     Calls(Option<String>),
-    /// Schemas, with a dot.
+    /// Schema names, each completed with a dot.
     Qualifiers,
     Columns(Relation),
     /// Conditions that join a relation to the earlier ones.
@@ -70,7 +70,8 @@ const CLAUSES: &[&str] = &[
     "truncate",
 ];
 
-/// Returns the start of the word at the cursor, and the kinds of completion for it in menu order.
+/// Decides what can be completed at the cursor. Returns the offset at which the current word starts, and the kinds of
+/// suggestion in menu order.
 pub(super) fn at(text: &str, cursor: usize) -> (usize, Vec<Wanted>) {
     let mut begin = 0;
     // Skips the statements and commands that end before the cursor.

@@ -22,7 +22,8 @@ pub(super) const PAIRS: &[(&str, &str)] = &[
 const OTHER: &str = "column constraint unique temporary unlogged replace recursive returns language match columns \
     graph_table why since verbose concurrently only";
 
-/// Functions that the binder handles itself, so that `pg_proc` does not list them.
+/// The function names that completion adds to those from `pg_proc`. The catalog lacks them because the binder handles them
+/// itself.
 pub(super) const CALLS: &str = "cast coalesce nullif greatest least extract row_number rank dense_rank lag lead ntile \
     first_value last_value generate_series unnest text_match text_search text_search_score bm25_score highlight rrf \
     facet graph_table pagerank bfs sssp wcc scc label_propagation louvain triangles lcc kcore betweenness closeness degree";
@@ -32,8 +33,8 @@ pub(super) const OPERATOR_CLASSES: &str = "vector_cosine_ops vector_l2_ops vecto
     jsonb_path_ops asc desc";
 pub(super) const ENGINES: &str = "document_strict document kv columnar timeseries";
 
-/// The option names that completion offers after `WITH (`. Each entry pairs a keyword with its options. The first entry
-/// whose keyword occurs in the statement is used.
+/// The option names that completion offers after `WITH (`. Each entry pairs a keyword with its options. Completion uses the
+/// first entry whose keyword occurs in the statement.
 #[rustfmt::skip]
 pub(super) const OPTIONS: &[(&str, &str)] = &[
     ("copy", "format header delimiter null quote escape encoding force_null force_not_null force_quote"),
@@ -61,7 +62,7 @@ pub fn is_keyword(word: &str) -> bool {
     all.any(|keyword| keyword.eq_ignore_ascii_case(word))
 }
 
-/// The words that can follow `before` at the beginning of a statement.
+/// Returns the keywords that can come next in a statement that begins with the words `before`.
 pub(super) fn next_of_statement(before: &[String]) -> Vec<String> {
     let next = |statement: &nodedb_server::Syntax| {
         let mut words = statement.words.split(' ');

@@ -136,7 +136,7 @@ pub(super) fn items(tokens: &[Token]) -> Vec<&[Token]> {
     tokens.split(is_comma).collect()
 }
 
-/// Returns the first part of a definition that the target may accept but evaluate differently from SQLite.
+/// Returns the first construct in a SQLite definition that the target database may accept but evaluate differently.
 pub(super) fn difference(tokens: &[Token]) -> Option<String> {
     let is_positive = |part: &[Token]| matches!(part, [Token::Other(number)] if number.parse().is_ok_and(|n: f64| n > 0.0));
     let is_any = |token: &Token, all: &[&str]| all.iter().any(|own| token.is(own));
@@ -184,8 +184,8 @@ pub(super) fn difference(tokens: &[Token]) -> Option<String> {
 pub(super) struct Names(HashMap<String, String>);
 
 impl Names {
-    /// Adds a SQLite name to the map, and returns its quoted name in the target. As in PostgreSQL, the name is lowercased
-    /// unless `definition` has it in quotes.
+    /// Adds a SQLite name to the map, and returns the quoted name to use in the target database. As in PostgreSQL, the name
+    /// is lowercased unless it is quoted in `definition`.
     pub fn add(&mut self, name: &str, definition: &[Token]) -> String {
         let is_quoted = definition.iter().find_map(|token| match token {
             Token::Word(own) if own == name => Some(false),
@@ -215,13 +215,13 @@ impl Names {
         }
     }
 
-    /// Translates an expression over these columns to the target's SQL.
+    /// Translates a SQLite expression to the SQL of the target database, using the column names in this map.
     pub fn translate(&self, tokens: &[Token]) -> String {
         self.translate_query(&Names::default(), tokens)
     }
 
-    /// Translates a statement that names both tables and columns to the target's SQL. If a table and a column have the same
-    /// name, the position of the name decides which is meant.
+    /// Translates a SQLite statement to the SQL of the target database. Column names come from this map, and table names
+    /// from `tables`. If a name is in both, its position in the statement decides which is meant.
     pub fn translate_query(&self, tables: &Names, tokens: &[Token]) -> String {
         let find = |at: usize, name: &str| {
             let before = at.checked_sub(1).map(|at| &tokens[at]);

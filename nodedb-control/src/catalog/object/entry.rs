@@ -9,27 +9,30 @@ use crate::catalog::Snapshot;
 use crate::catalog::dependency::Address;
 use crate::catalog::group::Source;
 
-/// The entry of a kind whose definitions have the type `T`.
+/// The rules and functions that one kind of catalog object must provide. `T` is the type of that kind's definitions.
 pub(super) struct Entry<T> {
     pub rules: Rules,
     pub header: fn(&T) -> Header<'_>,
     pub access_mut: fn(&mut T) -> &mut Access,
     /// Whether the definition names this table or view.
     pub requires: fn(&T, &RelationName) -> bool,
-    /// The topic or change stream that the object reads. The object is dropped with its table, whose owner may drop it.
+    /// Returns the topic or change stream that the object reads, if any. The object is dropped together with the table
+    /// behind that source. The owner of that table may also drop the object.
     pub source: fn(&T) -> Option<Source>,
-    /// Adds the kind's members to the column `definition`, and returns the column `source`.
+    /// Encodes an object for its row in `sys.objects`. Adds the fields of this kind to the JSON map for the `definition`
+    /// column, and returns the text for the `source` column.
     pub encode: for<'a> fn(&'a T, &mut Map<String, Json>) -> &'a str,
-    /// Returns `None` if the row is corrupt.
+    /// Decodes an object from its stored catalog row. Returns `None` if the row is corrupt.
     pub decode: fn(Stored<'_>) -> Option<Object>,
 }
 
 /// How schema changes treat the objects of one kind.
 pub struct Rules {
-    /// The name in stored rows, in messages and after `DROP`.
+    /// The name of this kind of object, as used in stored rows, in messages and after `DROP`.
     pub name: &'static str,
     pub namespace: Namespace,
-    /// Whether a row of `sys.names` with the kind's name locks an object's name (`ddl::object::owned::reserve_name`).
+    /// Whether an object of this kind reserves its name with a row in `sys.names`. The row's key includes the name of the
+    /// kind. See `ddl::object::owned::reserve_name`.
     pub has_name_lock: bool,
     pub ownership: Ownership,
     /// Returns the objects and parts that depend on the object with this name, and so cannot remain when it is dropped.
@@ -42,23 +45,23 @@ pub struct Rules {
 pub enum Namespace {
     /// The object is a relation, like a table, an index or a sequence.
     Relations,
-    /// The object is no relation, but no relation of its schema can have its name.
+    /// The object is not a relation, but its name must differ from those of all relations in its schema.
     Types,
-    /// The objects of the same kind in its schema.
+    /// The name is unique among the objects of the same kind in one schema.
     Schema,
-    /// The objects of the same kind in its database. The object belongs to no schema.
+    /// The name is unique among the objects of the same kind in one database. The object belongs to no schema.
     Database,
 }
 
 /// How `GRANT`, `REASSIGN OWNED`, `DROP OWNED` and `DROP ROLE` treat an object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ownership {
-    /// The object has an owner, and the privileges of this kind.
+    /// The object has an owner, and supports the privileges of the given object kind.
     Privileges(ObjectKind),
     /// The object has an owner, but no privileges.
     OwnerOnly,
-    /// The object has an owner, but the stored rows are not the list of the existing objects. The kind's module in
-    /// `ddl::object` must list and reassign them.
+    /// The object has an owner, but the existing objects of its kind do not correspond one to one to stored rows, as with
+    /// extensions. So the kind's module in `ddl::object` must list and reassign the objects itself.
     Custom,
 }
 

@@ -106,7 +106,7 @@ macro_rules! kinds {
                 }
             }
 
-            /// The definition without its type. Clones of an object return the same allocation.
+            /// Returns the object's definition as a type-erased `Arc`. Clones of an object return the same allocation.
             pub(super) fn shared(&self) -> Arc<dyn Any + Send + Sync> {
                 match self {
                     $(Object::$kind(own) => own.clone(),)*
@@ -141,7 +141,7 @@ kinds! {
 }
 
 impl Kind {
-    /// The name in stored rows and in messages.
+    /// Returns the name of this kind of object, as used in stored rows and in messages.
     pub fn name(self) -> &'static str {
         self.rules().name
     }

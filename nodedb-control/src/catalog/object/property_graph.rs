@@ -106,7 +106,7 @@ impl Snapshot {
         self.objects_of(Kind::Graph).filter_map(Object::as_graph)
     }
 
-    /// The views, and the queries of property graphs.
+    /// Iterates over all views, and over the queries of property graphs in the form of views.
     pub fn stored_queries(&self) -> impl Iterator<Item = &Arc<View>> {
         self.all_objects().filter_map(Object::stored_query)
     }

@@ -42,7 +42,7 @@ pub(super) fn requires(view: &View, relation: &RelationName) -> bool {
     view.reads.iter().any(|(read, _)| read == relation)
 }
 
-/// Adds the view's members to `definition`, and returns its source.
+/// Writes a view's columns, options and other properties into its JSON `definition`. Returns the text of the view's query.
 pub(super) fn encode<'a>(view: &'a View, definition: &mut Map<String, Json>) -> &'a str {
     let columns = view.columns.iter();
     let columns = columns.map(|(name, data_type)| json!([name, data_type.spelling()]));

@@ -12,7 +12,7 @@ use nodedb_types::{CollectionId, Index, IndexId, Result};
 use super::Snapshot;
 
 impl Snapshot {
-    /// Returns this catalog with another set of invalid indexes.
+    /// Returns this catalog with its set of invalid indexes replaced by `ids`.
     #[must_use]
     pub(crate) fn with_invalid_indexes(mut self, ids: &Arc<BTreeSet<IndexId>>) -> Snapshot {
         if !Arc::ptr_eq(&self.invalid_indexes, ids) {
@@ -27,7 +27,7 @@ impl Snapshot {
         self.invalid_indexes.contains(&index.id) || self.is_invalid_on_history(index)
     }
 
-    /// Whether the index that mirrors `index` on a system-versioned table's history is invalid.
+    /// Whether the counterpart of `index` on the history of a system-versioned table is invalid.
     pub fn is_invalid_on_history(&self, index: &Index) -> bool {
         let history = index.properties.history;
         history.is_some_and(|id| self.invalid_indexes.contains(&id))

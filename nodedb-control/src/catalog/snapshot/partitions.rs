@@ -28,7 +28,8 @@ impl Trees {
         }
     }
 
-    /// Removes a table from the partition trees. If a rewrite has already added the table's replacement, that entry stays.
+    /// Removes a table from the partition trees. If a table rewrite has already registered the table's replacement, the
+    /// replacement stays.
     pub fn remove(&mut self, table: &Collection) {
         if self.partitioned.get(&table.first_id()) == Some(&table.id) {
             self.partitioned.remove(&table.first_id());
@@ -74,8 +75,8 @@ impl Snapshot {
         all
     }
 
-    /// Returns all partition bounds that decide which rows a table accepts: its own and those of its ancestors. For a
-    /// default partition among these, the bounds of its siblings are included too.
+    /// Returns all partition bounds that decide which rows a table accepts: its own and those of its ancestors. If the
+    /// table or an ancestor is a default partition, the bounds of that partition's siblings are included too.
     pub fn deciding_bounds(&self, table: &Collection) -> Vec<Bound<Vec<u8>>> {
         let (mut all, mut table) = (Vec::new(), table);
         while let (Some(parent), Some(bound)) = (self.parent(table), table.bound()) {

@@ -74,8 +74,8 @@ impl Snapshot {
         }
     }
 
-    /// Returns a user-defined data type updated to refer to its definition in this snapshot. Returns `None` if it does so
-    /// already, or if the snapshot has no such definition.
+    /// Updates a user-defined data type to the version that this snapshot has. Returns `None` if the type is up to date, or
+    /// if the snapshot does not have it.
     pub fn linked(&self, of: DataType) -> Option<DataType> {
         of.linked(|oid| Some(self.type_by_id(oid::object_of(oid)?)?.declared().data_type))
     }
@@ -89,8 +89,8 @@ impl Snapshot {
         table
     }
 
-    /// Returns a copy of the object whose user-defined types refer to their definitions in this snapshot. Returns `None` if
-    /// they all do so already.
+    /// Returns a copy of the object with its user-defined types updated to the versions that this snapshot has. Returns
+    /// `None` if they are all up to date.
     pub(super) fn linked_object(&self, object: &Object) -> Option<Object> {
         match object {
             Object::Type(own) => Some(Object::Type(Arc::new(own.linked(|of| self.linked(of))?))),

@@ -10,8 +10,8 @@ use crate::ddl::table::property;
 /// PostgreSQL's access methods that an ordered index serves.
 const AS_ORDERED: [&str; 2] = ["hash", "brin"];
 
-/// Removes the parts of a `CREATE INDEX` that cannot change a result, and returns them as index properties. The index of an
-/// exclusion constraint is always an ordered index.
+/// Removes the clauses of a `CREATE INDEX` that cannot affect query results, such as storage parameters, and returns them
+/// as index properties. With `is_exclusion`, the statement always ends up creating an ordered index.
 pub(super) fn take(create: &mut CreateIndex, is_exclusion: bool) -> Result<IndexProperties> {
     let mut properties = IndexProperties::default();
     for (name, value) in create

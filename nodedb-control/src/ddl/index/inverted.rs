@@ -7,8 +7,8 @@ use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState};
 
 use crate::catalog::Snapshot;
 
-/// Returns the contract of the index method to use. It is `named`, except that `gist` on a geometry or geography column
-/// becomes an R-tree.
+/// Chooses the index method for the given columns, and returns its contract. This is the method `named` in the statement,
+/// except that `gist` on a geometry or geography column becomes an R-tree.
 pub(super) fn contract_for(
     named: &'static Contract,
     table: &Collection,

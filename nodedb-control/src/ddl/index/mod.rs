@@ -205,8 +205,8 @@ fn named_column(collection: &Collection, name: &str) -> Result<usize> {
 /// The name of a hidden column whose indexes were dropped.
 const VACANT: &str = "........vacant........";
 
-/// Returns the position of the hidden column that stores an indexed expression, adding the column if there is none. A new
-/// column may reuse a vacant position. After a column is added, the caller must rewrite all rows.
+/// Returns the position of the hidden column that stores an indexed expression. If there is no such column, it adds one,
+/// possibly at a vacant position. The caller must then rewrite all rows.
 pub(in crate::ddl) fn computed(
     collection: &mut Collection,
     name: String,

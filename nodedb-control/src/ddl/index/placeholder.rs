@@ -13,8 +13,9 @@ use crate::ddl::change::DdlContext;
 use crate::persist::boot;
 use crate::persist::cores::everywhere;
 
-/// Runs `copy` while the hidden collection `target` has an empty placeholder for each of `indexes`. The placeholders make
-/// the cores keep indexed values inline. After a failure they are dropped with `target`.
+/// Runs `copy`, which fills the hidden collection `target`, and makes the cores store the values that `indexes` need
+/// inline. To that end `target` has an empty placeholder index for each of them during the copy. After a failure the
+/// placeholders are dropped with `target`.
 pub(in crate::ddl) async fn during(
     ddl: &DdlContext,
     indexes: Vec<&Arc<Index>>,
@@ -43,7 +44,8 @@ pub(in crate::ddl) async fn during(
     Ok(())
 }
 
-/// Whether an index build failed because of an out-of-line value, which a table rewrite may store inline.
+/// Whether an index build failed because an indexed value is stored out of line. A table rewrite may fix that by storing
+/// the value inline.
 pub(super) fn needs_rewrite(failure: &Failure) -> bool {
     failure.code() == SqlState::ProgramLimitExceeded && failure.object().constraint.is_some()
 }

@@ -151,7 +151,8 @@ fn plain(text: &str) -> String {
 }
 
 /// Locks the routines and extensions that a statement's new definitions use, so that they are not dropped or replaced
-/// before the commit. Ends the attempt if one has changed since `before`, the catalog at the start of the statement.
+/// before the commit. The statement starts over if one of them has changed since `before`, the catalog at the start of the
+/// statement.
 pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
     let mut uses = Uses::default();
     for change in ddl

@@ -125,7 +125,7 @@ pub(super) fn check_routine(ddl: &DdlContext, routine: &Routine) -> Result<()> {
         .try_for_each(|extension| check_distinct(extension, routine))
 }
 
-/// Locks an extension that the role owns. `None` if it is not installed.
+/// Locks an extension, and fails unless the current role owns it. Returns `None` if the extension is not installed.
 pub(in crate::ddl) async fn lock_own(
     ddl: &DdlContext,
     name: &str,
@@ -177,7 +177,7 @@ pub(in crate::ddl) async fn describe(
     redefine(ddl, &extension, |new| new.comment = text).await
 }
 
-/// The part of `REASSIGN OWNED` that concerns extensions.
+/// Changes the owner of all extensions of the role `from` to `to`, for `REASSIGN OWNED`.
 pub(in crate::ddl) async fn reassign(
     ddl: &DdlContext,
     from: RoleId,

@@ -33,8 +33,8 @@ fn mentions(routine: &Routine, name: &str) -> bool {
     })
 }
 
-/// Locks the types that the bodies of these routines may name, so that they do not change before the commit. Ends the
-/// attempt if such a type has changed since the catalog `before`.
+/// Locks the types that the bodies of these routines may refer to, so that the types do not change before the commit. The
+/// statement starts over if such a type has changed since the catalog `before`.
 pub(super) async fn hold_types(
     ddl: &DdlContext,
     before: &Snapshot,
@@ -100,9 +100,8 @@ fn changed_names(ddl: &DdlContext, before: &Snapshot) -> Option<BTreeSet<Relatio
     Some(all)
 }
 
-/// Fails with 2BP01 if the statement has changed what a name refers to in the body of an inlined function. This covers
-/// functions that are inlined into a check, a generated column or an index. `before` is the catalog at the start of the
-/// statement.
+/// Protects the functions that are inlined into a check, a generated column or an index. Fails with 2BP01 if the statement
+/// has changed the meaning of a name in the body of such a function. `before` is the catalog at the start of the statement.
 pub(super) fn refuse_broken(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
     let now = ddl.catalog();
     let mut routines: Vec<_> = now

@@ -26,7 +26,7 @@ use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, system};
 use crate::persist::{boot, store};
 
-/// Runs a statement that creates or changes an object of one kind.
+/// Runs a schema statement for a consumer group, a webhook, a model, a schedule or a property graph.
 pub(super) async fn run(
     ddl: &DdlContext,
     statement: ObjectStatement,
@@ -77,7 +77,7 @@ pub(super) async fn new_id(ddl: &DdlContext, stop: &mut Stop) -> Result<Collecti
     stop.unless(drawn).await?.map(CollectionId)
 }
 
-/// Stores a new object, whose name and id are reserved.
+/// Stores a new object in `sys.objects`. The caller must have reserved its name and its id.
 pub(super) async fn insert(ddl: &DdlContext, object: Object) -> Result<()> {
     let row = store::row_write(system::OBJECTS, &object.row(ddl.catalog().database_id())?)?;
     ddl.write(system::OBJECTS, vec![row]).await?;
@@ -85,8 +85,8 @@ pub(super) async fn insert(ddl: &DdlContext, object: Object) -> Result<()> {
     Ok(())
 }
 
-/// Locks an object until the transaction ends, and returns its definition as of getting the lock. `None` if it does not
-/// exist.
+/// Locks an object until the transaction ends. Returns the definition that is current once the lock is held, or `None` if
+/// the object does not exist.
 pub(super) async fn lock(
     ddl: &DdlContext,
     kind: Kind,
@@ -133,7 +133,7 @@ pub(super) async fn delete(ddl: &DdlContext, kind: Kind, name: &RelationName) ->
     Ok(())
 }
 
-/// Returns a role's objects of the kinds that have an owner but no privileges, such as extensions and schedules.
+/// Returns the objects that a role owns and on which no privileges can be granted, such as extensions and schedules.
 /// `ddl::grant` handles the other kinds.
 pub(super) fn owned_without_privileges(catalog: &Snapshot, role: RoleId) -> Vec<Address> {
     let extensions = catalog
@@ -146,7 +146,8 @@ pub(super) fn owned_without_privileges(catalog: &Snapshot, role: RoleId) -> Vec<
         .collect()
 }
 
-/// Changes the owner from `from` to `to` for all objects of the kinds without privileges, such as extensions and schedules.
+/// Transfers objects from the role `from` to the role `to`. It covers the kinds on which no privileges can be granted, such
+/// as extensions and schedules.
 pub(super) async fn reassign(
     ddl: &DdlContext,
     from: RoleId,

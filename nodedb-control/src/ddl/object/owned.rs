@@ -37,7 +37,8 @@ pub(super) async fn reserve_name(
     }
 }
 
-/// Reserves a name for a new object of this owner, and returns its id. Fails with 42710 if the name is taken.
+/// Reserves a name for a new object that `owner` will own, and returns a new id for the object. Fails with 42710 if the
+/// name is taken.
 pub(super) async fn reserve(
     ddl: &DdlContext,
     (kind, name): (Kind, &RelationName),
@@ -81,8 +82,8 @@ pub(super) async fn lock_own(
     Ok(locked)
 }
 
-/// Locks an object for `DROP`, and returns `None` if it does not exist. The role must own either the object or the topic or
-/// stream that it reads. That way, a reader cannot keep an owner from dropping a topic or stream.
+/// Locks an object for `DROP`, and returns `None` if it does not exist. The role must own the object, or own the topic or
+/// stream that the object reads. So another role's consumer cannot prevent an owner from dropping a topic or stream.
 pub(in crate::ddl) async fn lock_to_drop(
     ddl: &DdlContext,
     kind: Kind,
@@ -154,7 +155,7 @@ pub(super) async fn give(
     super::replace(ddl, object).await
 }
 
-/// Returns a role's objects of the kinds with [`Ownership::OwnerOnly`].
+/// Returns the objects that a role owns and on which no privileges can be granted ([`Ownership::OwnerOnly`]).
 pub fn of_role(catalog: &Snapshot, role: RoleId) -> impl Iterator<Item = (Kind, RelationName)> {
     let all = Kind::all()
         .filter(|kind| kind.rules().ownership == Ownership::OwnerOnly)

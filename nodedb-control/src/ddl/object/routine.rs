@@ -547,8 +547,8 @@ pub async fn owned(
     locked(ddl, signature, owns, stop).await
 }
 
-/// Locks a routine until the transaction ends, and returns its definition as of getting the lock. `None` if it does not
-/// exist.
+/// Locks a routine until the transaction ends. Returns the definition that is current once the lock is held, or `None` if
+/// the routine does not exist.
 pub async fn lock(
     ddl: &DdlContext,
     key: &RelationName,

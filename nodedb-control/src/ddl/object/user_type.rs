@@ -108,8 +108,8 @@ pub async fn replace(ddl: &DdlContext, changed: UserType) -> Result<()> {
     super::replace(ddl, Object::Type(Arc::new(changed))).await
 }
 
-/// Locks the types that a statement's new definitions use, so that they are not changed or dropped before the commit. Ends
-/// the attempt if such a type has changed since `before`, the catalog at the start of the statement.
+/// Locks the types that a statement's new definitions use, so that they are not changed or dropped before the commit. The
+/// statement starts over if such a type has changed since `before`, the catalog at the start of the statement.
 pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
     if before.all_types().next().is_none() {
         return Ok(());
@@ -429,8 +429,8 @@ fn check_nesting(catalog: &Snapshot, own: &UserType, added: DataType) -> Result<
     }
 }
 
-/// Deletes an attribute of a locked composite type, or a constraint of a locked domain. It is called when a type that this
-/// part depends on is dropped. Returns notices about the views that are dropped with the attribute.
+/// Deletes an attribute of a composite type, or a constraint of a domain, because it depends on a type that is being
+/// dropped. The type `of` must be locked. Returns notices about the views that are dropped with the attribute.
 pub async fn delete_part(
     ddl: &DdlContext,
     of: &RelationName,
@@ -461,9 +461,9 @@ fn dropped_fields(old: &Composite, kept: &[Field]) -> Vec<usize> {
     (0..before.len()).filter(is_dropped).collect()
 }
 
-/// Applies the checks of `DROP ATTRIBUTE` to the attributes that a statement has dropped by a cascade (C1). The checks run
-/// at the end of the statement, because it may also drop the affected tables. `before` is the catalog at the start of the
-/// statement.
+/// Runs the checks of `DROP ATTRIBUTE` for the attributes of composite types that a cascade has dropped (C1). Call it at
+/// the end of the statement, because the statement may also drop the affected tables. `before` is the catalog at the start
+/// of the statement.
 pub async fn check_cascaded(
     ddl: &DdlContext,
     before: &Arc<Snapshot>,

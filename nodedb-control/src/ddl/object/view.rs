@@ -231,7 +231,8 @@ fn check_updatable(ddl: &DdlContext, view: &View) -> Result<()> {
     }
 }
 
-/// Locks a view until the transaction ends, and returns its definition as of getting the lock. `None` if it does not exist.
+/// Locks a view until the transaction ends. Returns the definition that is current once the lock is held, or `None` if the
+/// view does not exist.
 pub async fn lock(
     ddl: &DdlContext,
     name: &RelationName,
@@ -333,7 +334,7 @@ pub(super) fn address(ddl: &DdlContext, view: &View) -> Address {
     }
 }
 
-/// The kind of change that was made to a table. It decides how views that the change breaks are handled.
+/// The kind of change that `ALTER TABLE` has made. It decides what happens to the views that the change breaks.
 pub enum Altering {
     /// A column, a constraint or an index is dropped. With `cascade`, the dependent views are dropped too.
     Drop {

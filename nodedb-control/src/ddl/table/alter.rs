@@ -168,7 +168,7 @@ fn new_name(operation: &Operation) -> Result<Option<NewName>> {
     })
 }
 
-/// Whether an operation drops or renames the column by which rows expire.
+/// Whether an `ALTER TABLE` operation drops or renames the column that decides when rows expire.
 pub(super) fn ends_expiry(table: &Collection, operation: &Operation) -> Result<bool> {
     let column = match operation {
         Operation::DropColumn { name, .. } | Operation::RenameColumn { from: name, .. } => {
@@ -376,8 +376,8 @@ impl DdlContext {
         }
     }
 
-    /// Returns the privileges for an internal query that validates a table's rows: those of the current role, plus full
-    /// access to the table. The role must own the table.
+    /// Returns the privileges with which an internal query validates a table's rows. They are the current role's privileges
+    /// plus full access to the table. The role must own the table.
     pub(super) fn validating(&self, table: &RelationName) -> RunAs {
         RunAs::role_of(&self.context).with_table(table)
     }
@@ -399,7 +399,8 @@ impl DdlContext {
         self.bind_with(Authority::of_node(), None, bind)
     }
 
-    /// Calls `bind` with a context for checking definitions that has the privileges of `who`, such as a view's owner.
+    /// Calls `bind` with a binder context for validating definitions. The context has the privileges of `who`, such as a
+    /// view's owner.
     pub(crate) fn bind_as<T>(
         &self,
         who: Authority,
@@ -455,8 +456,8 @@ impl DdlContext {
         self.bind(|context| nodedb_query::check_definitions(&changed, before, context))
     }
 
-    /// Fails unless the engine of an existing collection supports its changed definition. It also removes options that no
-    /// longer apply, and qualifies the type names in new expressions with their schemas.
+    /// Checks that the engine of an existing collection supports the changed definition, and fails if not. It also tidies
+    /// `changed`: it removes options that no longer apply, and qualifies type names in new expressions with their schemas.
     pub(super) fn fit_to_engine(&self, changed: &mut Collection) -> Result<()> {
         timeseries::check(changed)?;
         super::sync::fit(changed, || self.worker().node.clock.next().0)?;
@@ -746,8 +747,8 @@ pub(super) async fn enforce(
     ddl.replace(changed).await
 }
 
-/// Builds the `FROM … WHERE …` clauses that select the rows of the table `of` which violate a foreign key. `from` is the
-/// `FROM` item that supplies the rows, and must be named like that table.
+/// Builds the `FROM … WHERE …` clauses that select the rows which violate a foreign key of the table `of`. `from` is the
+/// `FROM` item that supplies the rows, and must have the same name as that table.
 pub(super) fn orphans(of: &Collection, from: &Sql, reference: &Reference, to: &Collection) -> Sql {
     // The table may refer to itself.
     let parent = Sql::name(if &*of.name == "parent" {

@@ -95,8 +95,8 @@ fn take_dimensions(array: &mut Collection) -> Result<()> {
     Ok(())
 }
 
-/// Returns the constraint's name if the operation adds the primary key that an array table has already. `pg_dump` does
-/// that, because it adds keys after the rows.
+/// Detects an operation that adds the primary key which an array table already has, and returns the constraint's name.
+/// `pg_dump` emits such an operation, because it adds keys after loading the rows.
 pub(super) fn repeated_key<'a>(table: &Collection, operation: &'a Operation) -> Option<&'a Ident> {
     let Operation::AddConstraint(constraint) = operation else {
         return None;
@@ -114,7 +114,8 @@ pub(super) fn repeated_key<'a>(table: &Collection, operation: &'a Operation) -> 
         .filter(|_| is_array(table) && key.as_ref() == Some(&table.key))
 }
 
-/// Whether a `CREATE INDEX` repeats the tile index that an array table has already, as the output of `pg_dump` does.
+/// Whether a `CREATE INDEX` duplicates the tile index that an array table already has. The output of `pg_dump` contains
+/// such a statement.
 pub fn repeats_tile_index(table: &Collection, create: &CreateIndex, catalog: &Snapshot) -> bool {
     let ([element], Some(Ok(name))) = (&create.elements[..], create.name.as_ref().map(fold)) else {
         return false;

@@ -201,12 +201,12 @@ pub fn collection_as(
     Ok(collection)
 }
 
-/// A column's definition.
+/// A column of a table, with the check and primary key constraints that its definition declares.
 pub(super) struct Defined {
     pub column: Column,
     /// The column's check constraints, each with its name if it has one.
     pub checks: Vec<(Option<Ident>, Expr)>,
-    /// Whether the column is declared as the primary key. `key_name` has the key's name, if one was given.
+    /// Whether the column is declared as the primary key. If that constraint was given a name, it is in `key_name`.
     pub is_key: bool,
     pub key_name: Option<String>,
 }
@@ -376,8 +376,8 @@ pub(super) fn set_key(key: &mut Vec<usize>, columns: Vec<usize>, table: &str) ->
     }
 }
 
-/// Returns the stored text of a column's default, like [`default`]. An explicit NULL is kept for a column of a domain,
-/// because it overrides the domain's default.
+/// Returns the stored text of a column's default, like [`default`]. If the column's type is a domain, an explicit NULL is
+/// kept, because it overrides the domain's default.
 pub fn default_of(column: &Column, value: &Expr, catalog: &Snapshot) -> Result<Option<String>> {
     // With its cast, a name is known to be one: dumps write its schema, and put its relation first.
     let value = &match (column.shown_as, value) {

@@ -13,8 +13,8 @@ use super::create::{self, check_key_types, check_of, key_columns, set_key};
 use super::{constraint, options, serial, timeseries};
 use crate::catalog::{Snapshot, key_value};
 
-/// Returns the collection's definition with a column added, and the unique indexes and the sequence that come with the
-/// column. Their ids are not allocated yet. `None` if a column with this name exists.
+/// Adds a column to a copy of the collection's definition. The result also has the unique indexes and the sequence that the
+/// column needs, whose ids are not allocated yet. Returns `None` if a column with this name exists.
 pub fn with_column(
     collection: &Collection,
     definition: &ColumnDefinition,
@@ -61,7 +61,7 @@ pub fn with_column(
 
 /// The result of adding a column: the changed collection, and its new indexes, foreign keys and sequences.
 pub struct Added {
-    /// The changed definition, still without the new foreign keys in `references`.
+    /// The collection's changed definition. It does not yet include the new foreign keys, which are in `references`.
     pub collection: Collection,
     pub indexes: Vec<Index>,
     pub references: Vec<Reference>,

@@ -83,9 +83,10 @@ fn has_derived(table: &Collection) -> bool {
     table.columns.iter().any(|column| column.is_generated)
 }
 
-/// Runs `change`, which redefines a locked routine, and then updates what depends on the routine. It rewrites the tables
-/// whose stored values would now differ, and revalidates the checks and domains that call the routine. The role must own
-/// the affected tables, because an error can show their rows.
+/// Runs `change`, which redefines a locked routine, and then updates what depends on the routine. Tables whose stored
+/// values would now differ are rewritten. Checks and domains that call the routine are revalidated.
+///
+/// The role must own the affected tables, because an error message can show their rows.
 pub(in crate::ddl) async fn recomputing(
     ddl: &DdlContext,
     routine: &Routine,

@@ -134,7 +134,7 @@ pub async fn add(
     })
 }
 
-/// Adds system versioning if the options of a new primary key ask for it.
+/// Adds system versioning to a table if `options`, the options of its new primary key, turn it on.
 pub(super) async fn add_with_key(
     ddl: &DdlContext,
     name: &RelationName,
@@ -413,8 +413,8 @@ pub(super) async fn rewrite(
     })
 }
 
-/// Fails with 23505 if, after a key column's type has changed, two rows in the table's history have the same key at the
-/// same time.
+/// Checks a table's history after the type of a key column has changed. Fails with 23505 if two row versions now have the
+/// same key and overlap in time.
 pub(super) async fn check_keys(ddl: &DdlContext, table: &Collection) -> Result<()> {
     let key = Sql::list(
         table
@@ -440,8 +440,8 @@ pub(super) async fn check_keys(ddl: &DdlContext, table: &Collection) -> Result<(
         .with_hint("DELETE HISTORY erases old versions."))
 }
 
-/// Writes those of `rows` that are row versions from the current transaction, and returns the rest. These versions need the
-/// transaction's commit timestamp, so a table rewrite cannot copy them in a separate commit.
+/// Writes the history rows that the current transaction has created, and returns the other `rows`. The new history rows
+/// need the transaction's commit timestamp, so a table rewrite cannot copy them in a separate commit.
 pub(super) async fn write_pending(
     context: &StatementContext,
     to: &Collection,
@@ -505,7 +505,7 @@ pub(super) fn set_retention(
     Ok(())
 }
 
-/// Fails if a table is system-versioned and its changed definition does not support that.
+/// Fails if the changed definition of a system-versioned table is incompatible with system versioning.
 pub(super) fn check(table: &Collection) -> Result<()> {
     if table.properties.versioning.is_none() {
         return Ok(());

@@ -34,14 +34,14 @@ const OPTION: &str = "incremental";
 /// Buckets freeze this much before retention may delete from them. It covers the time until a refresh has its snapshot.
 const FREEZE_MARGIN_US: i64 = 1_000_000;
 
-/// The state that the consumer of an incremental view stores with its position.
+/// The state of an incremental view's maintenance. The view's consumer stores it together with its read position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct State {
-    /// The query fingerprint ([`Analysis::meaning`]) with which the view's rows were computed. It can also be
+    /// The fingerprint ([`Analysis::meaning`]) of the query that computed the view's rows. It can also be
     /// [`State::UNPOPULATED`] or [`State::OUTDATED`].
     pub meaning: i64,
-    /// The time in microseconds up to which retention may have deleted rows of the view's source table. Extending the
-    /// retention does not move this time back.
+    /// The retention cutoff of the view's source table, in microseconds. Rows before this time may have been deleted.
+    /// Extending the retention does not move the cutoff back.
     pub deleted_before_us: i64,
     /// The number of source changes that the view ignored because their time bucket was frozen (older than the source's
     /// retention).
@@ -79,7 +79,8 @@ pub struct Analysis {
     pub query: Incremental,
     /// A non-negative fingerprint of the query. It changes when the same source rows could give a different result.
     pub meaning: i64,
-    /// The view column that holds the time, or the time bucket, of a source time series, if there is one.
+    /// The view column that holds the time or the time bucket of a time series that the view reads. `None` if there is no
+    /// such column.
     pub bucket: Option<Bucket>,
 }
 
@@ -111,8 +112,9 @@ impl Analysis {
         })
     }
 
-    /// Returns the time in microseconds before which the view's time buckets are frozen: a bucket that begins earlier is no
-    /// longer updated. `None` if no bucket is frozen. Call it after taking the snapshot, or just before.
+    /// Returns the cutoff time in microseconds for the view's time buckets. A bucket that begins earlier is frozen, which
+    /// means that it is no longer updated. `None` if no bucket is frozen. Call it after taking the snapshot, or just
+    /// before.
     pub fn frozen_before_us(&self, worker: &Worker, state: State) -> Result<Option<i64>> {
         let Some(bucket) = &self.bucket else {
             return Ok(None);
@@ -199,8 +201,8 @@ pub(super) fn is_wanted(options: &[(String, String)]) -> Result<bool> {
     Ok(is_wanted)
 }
 
-/// Whether the transaction may have written a table that a view reads. Call it before the statement locks these tables
-/// itself.
+/// Whether the transaction may have written one of the tables in `reads`, which a view reads. Call it before the current
+/// statement locks these tables.
 pub(super) fn may_have_written(
     ddl: &DdlContext,
     reads: &[(nodedb_types::RelationName, usize)],
@@ -212,11 +214,11 @@ pub(super) fn may_have_written(
     tables.any(|table| ddl.command.transaction.has_table_lock(table.id, false))
 }
 
-/// Creates the consumer of a new incremental view, and returns its id. It locks the source tables, so the role needs the
-/// `TRIGGER` privilege on them.
+/// Creates the consumer that maintains a new incremental view, and returns its id. It locks the source tables, so the role
+/// needs the `TRIGGER` privilege on them.
 ///
-/// `is_restored` is true when the view is loaded from a dump. Such a view is created even if a changed function or table
-/// prevents its maintenance, and its consumer reports the cause (C1).
+/// `is_restored` is true when the view is loaded from a dump. The view is then created even if it can no longer be
+/// maintained because a function or table has changed. Its consumer reports the cause (C1).
 pub(super) async fn create_consumer(
     ddl: &DdlContext,
     view: &Collection,
@@ -266,9 +268,11 @@ async fn state(ddl: &DdlContext, id: CollectionId) -> Result<State> {
     Ok(State::of(&row.unwrap_or_default().position))
 }
 
-/// Records the old retention cutoff in the incremental views of a locked time series whose options change. Time buckets
-/// before the cutoff stay frozen (no longer updated), because the views may have missed rows that retention deleted. Fails
-/// with 2BP01 if the time column changes while a view has frozen buckets.
+/// Saves a time series' old retention cutoff in its incremental views when the table's options change. The table must be
+/// locked. Time buckets before the cutoff stay frozen (no longer updated), because the views may have missed rows that
+/// retention deleted.
+///
+/// Fails with 2BP01 if the time column changes while a view has frozen buckets.
 pub(super) async fn keep_frozen(
     ddl: &DdlContext,
     old: &Collection,
@@ -317,11 +321,11 @@ fn expired_before_us(worker: &Worker, table: &Collection) -> Result<i64> {
     Ok(oldest.unwrap_or(i64::MIN))
 }
 
-/// Repositions the consumer of an incremental view that is about to be filled or emptied. It does nothing for other
-/// materialized views.
+/// Moves the consumer of an incremental view to the current time, before the view is filled or emptied. It does nothing for
+/// other materialized views.
 ///
-/// Set `has_written` if filling the view may read uncommitted rows that the transaction changes again. Such row versions
-/// produce no events, so the view is marked for recomputation.
+/// Set `has_written` if the transaction may have written the view's source tables. The view is then marked for
+/// recomputation, because the fill may read uncommitted row versions that are overwritten later and so produce no events.
 pub(super) async fn restart(ddl: &DdlContext, view: &Collection, has_written: bool) -> Result<()> {
     let (Some(id), Some(materialized)) = (view.consumer(), &view.materialized) else {
         return Ok(());
@@ -339,7 +343,8 @@ pub(super) async fn restart(ddl: &DdlContext, view: &Collection, has_written: bo
     consumer::set_position(ddl, id, state.at(now)).await
 }
 
-/// Builds the SQL condition that selects the rows which a refresh of this view keeps. `None` if it keeps no rows.
+/// Builds the SQL condition for the rows that a refresh of an incremental view keeps: those in time buckets that are no
+/// longer updated. `None` if the refresh keeps no rows.
 pub(super) async fn kept_by_refresh(ddl: &DdlContext, old: &Collection) -> Result<Option<Sql>> {
     let is_populated = old.materialized.as_ref().is_some_and(|m| m.is_populated);
     let Some(id) = old.consumer().filter(|_| is_populated) else {

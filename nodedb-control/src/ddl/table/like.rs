@@ -36,7 +36,8 @@ pub struct Expanded {
 }
 
 impl Expanded {
-    /// Attaches the comments that `LIKE` has copied to the new table and to the indexes of its constraints.
+    /// Sets the comments of the new table and of its constraints' indexes. The comments are those that `LIKE` has copied
+    /// from the source table.
     pub fn describe(self, table: &mut Collection, indexes: &mut [Index]) {
         table.comments = self.parts;
         for (name, text) in self.columns {
@@ -190,7 +191,7 @@ impl Copied<'_> {
         Ok(constraints)
     }
 
-    /// Reconstructs the unique or exclusion constraint that an index of the source table backs.
+    /// Reconstructs a unique or exclusion constraint of the source table from the index that enforces it.
     pub fn constraint_of(&self, index: &Index) -> Result<Constraint> {
         let (create, exclusion) = (self.index(index)?, index.properties.exclusion.as_ref());
         let kind = match exclusion.filter(|exclusion| !exclusion.is_unique) {

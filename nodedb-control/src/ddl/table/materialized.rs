@@ -111,8 +111,8 @@ fn collection_of(
     })
 }
 
-/// Makes a materialized view's query readable as a plain view. Returns a private copy of the catalog that contains this
-/// plain view, and the plain view's name.
+/// Makes a materialized view's query readable as a plain view. Returns a private copy of the catalog with that plain view
+/// added, and the name of the plain view.
 pub fn with_query(catalog: &Snapshot, of: &Collection) -> Result<(Snapshot, Sql)> {
     let query = View {
         name: of.name.beside(QUERY),
@@ -317,7 +317,8 @@ pub(crate) fn not_materialized(name: &RelationName) -> Failure {
     Failure::new(SqlState::WrongObjectType, message)
 }
 
-/// Fails if the collection is a materialized view and the `ALTER` operation is anything but renaming it or a column.
+/// Fails if the collection is a materialized view and `ALTER` does not allow the operation on it. Only renaming the view or
+/// one of its columns is allowed.
 pub(super) fn check_operation(of: &Collection, operation: &Operation) -> Result<()> {
     match operation {
         _ if of.materialized.is_none() => Ok(()),

@@ -32,7 +32,7 @@ const ENGINES: &[(Engine, &[&str])] = &[
 /// A parsed list of table options, from `WITH`, `SET` or `RESET`.
 #[derive(Default, Debug, PartialEq)]
 pub struct Given {
-    /// Whether writes of the table's rows are in the audit log.
+    /// Whether writes to the table's rows are recorded in the audit log.
     pub is_audited: Option<bool>,
     pub engine: Option<Engine>,
     /// The option `history_retention`, if the list has it. It is `Some(None)` for `RESET`.
@@ -43,9 +43,9 @@ pub struct Given {
     pub of_engine: Vec<(String, String)>,
     /// The names of all engine-specific options in the list.
     pub names_of_engine: Vec<String>,
-    /// PostgreSQL's storage parameters. Those that `RESET` names have no value.
+    /// PostgreSQL's storage parameters, as names and values. The value is `None` for a parameter that is being reset.
     pub storage: Vec<(String, Option<String>)>,
-    /// The sync options. An option that `RESET` names has no value.
+    /// The sync options, as names and values. The value is `None` for an option that is being reset.
     pub sync: Vec<(String, Option<String>)>,
 }
 

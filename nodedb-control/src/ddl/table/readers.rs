@@ -13,7 +13,7 @@ use nodedb_types::{Collection, CollectionId, DataType, RelationName};
 
 use crate::ddl::change::DdlContext;
 
-/// A policy, by its table and its name.
+/// Identifies a row policy by the name of its table and its own name.
 pub type PolicyName = (RelationName, String);
 
 /// The new name that an `ALTER TABLE` operation introduces: that of an added column, a renamed column or the renamed table.
@@ -23,7 +23,7 @@ pub enum NewName {
     Table(String),
 }
 
-/// Records how the views and row policies that read a table were resolved before an `ALTER TABLE` operation.
+/// A record of how names resolved in the views and row policies that read a table, taken before an `ALTER TABLE` operation.
 pub struct Readers {
     table: RelationName,
     /// The table's name after the operation.
@@ -40,8 +40,8 @@ pub struct Readers {
 }
 
 impl Readers {
-    /// Records the views and policies that read `table`. The caller must have locked the table, so that no new reader is
-    /// created meanwhile.
+    /// Records the views and policies that read `table`. The caller must have locked the table, so that no such view or
+    /// policy is created meanwhile.
     pub fn of(ddl: &DdlContext, table: &Collection, new_name: Option<NewName>) -> Readers {
         let catalog = ddl.catalog();
         let is_read = |reads: &[(RelationName, usize)]| reads.iter().any(|r| r.0 == table.name);
@@ -96,8 +96,8 @@ impl Readers {
         })
     }
 
-    /// Whether a view still binds after the table change, but its names now resolve differently. Also true if they would
-    /// resolve differently once the view is recreated from a dump.
+    /// Whether the names in a view resolve differently after the table change, although the view still binds. Also true if
+    /// they would resolve differently once the view is recreated from a dump.
     pub fn is_view_changed(&self, ddl: &DdlContext, view: &Arc<View>) -> bool {
         let before = self.views.iter().find(|(id, _)| *id == view.id);
         let both = before.zip(of_view(ddl, view));

@@ -111,8 +111,8 @@ async fn replace(
     Ok(())
 }
 
-/// Locks the other tables whose policies read the renamed table, and returns their definitions with the new name in these
-/// policies.
+/// Locks the other tables whose policies read the renamed table. Returns their definitions, with the policies updated to
+/// use the new name.
 pub async fn others_renamed(
     ddl: &DdlContext,
     renamed: CollectionId,
@@ -228,8 +228,8 @@ pub async fn table(
     Ok(Outcome::Done)
 }
 
-/// Updates the views and policies that read a view or a sequence which is being renamed. The callback `store` must rename
-/// the relation itself.
+/// Renames a view or a sequence, and updates the views and policies that read it. The callback `store` must store the
+/// renamed relation itself.
 pub async fn with_readers(
     ddl: &DdlContext,
     rename: &Rename,

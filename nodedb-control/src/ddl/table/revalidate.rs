@@ -19,8 +19,8 @@ fn has_rules(table: &&Arc<Collection>) -> bool {
     !table.checks.is_empty() || columns.any(|own| own.is_generated || own.domain.is_some())
 }
 
-/// Locks and revalidates the tables that use a domain whose constraints have changed their meaning since `before`. Fails if
-/// a row violates them. The caller must have locked the domains.
+/// Locks and revalidates the tables that use a changed domain. A domain counts as changed if its constraints mean something
+/// else than in the catalog `before`. Fails if a row violates them. The caller must have locked the domains.
 pub(in crate::ddl) async fn after_domain_change(
     ddl: &DdlContext,
     before: &Arc<Snapshot>,
@@ -86,8 +86,8 @@ async fn test_as_author(
     Ok(())
 }
 
-/// Revalidates the table constraints that can depend on a locked type's enum labels or attributes, after the type has
-/// changed. The role need not own the tables, so an error shows no row values.
+/// Revalidates table constraints after the enum labels or attributes of a locked type have changed. It covers the
+/// constraints that can depend on them. The role need not own the tables, so an error shows no row values.
 pub(in crate::ddl) async fn after_type_change(
     ddl: &DdlContext,
     changed: &UserType,

@@ -44,8 +44,8 @@ use crate::persist::store;
 /// The old collection's name in the private catalog of the copy. No name of a user has a NUL.
 const SOURCE: &str = "\0the table before the rewrite";
 
-/// Pairs of a column position and the SQL expression that computes its new value from the old row. Columns that are not
-/// listed get their defaults.
+/// The new column values for a table rewrite. Each pair has a column's position and the SQL expression that computes its
+/// value from the old row. Columns that are not listed get their defaults.
 pub type Values = Vec<(usize, Sql)>;
 
 /// Returns the [`Values`] that copy these columns unchanged. Generated columns are left out, so they are computed again.
@@ -55,9 +55,10 @@ pub fn same(collection: &Collection, columns: impl Iterator<Item = usize>) -> Va
     given.map(value).collect()
 }
 
-/// Rewrites a table: replaces `old` with a collection that has the definition `new` and a new id. The transaction must have
-/// exclusive access to `old`, and column positions must match in both. `values` computes the copied rows, and `None` leaves
-/// the table empty.
+/// Rewrites a table: replaces `old` with a collection that has the definition `new` and a new id. `values` says how to
+/// compute the new rows from the old ones. If it is `None`, the new table is empty.
+///
+/// The transaction must have exclusive access to `old`, and the columns must have the same positions in `old` and `new`.
 pub async fn replace(
     ddl: &DdlContext,
     old: &Arc<Collection>,
@@ -190,8 +191,8 @@ pub(in crate::ddl) async fn create_hidden(
     Ok(new)
 }
 
-/// Copies the rows of `old` that the transaction sees into `new`. `rest` is the SQL that follows the old table's name in
-/// the copying query.
+/// Copies the rows of the table `old` into `new`, as the transaction sees them. `rest` is the SQL to append after the old
+/// table's name in the query that reads the rows.
 pub(super) async fn fill(
     ddl: &DdlContext,
     (old, rest): (&Collection, &Sql),

@@ -51,7 +51,7 @@ fn retention_seconds(value: &str) -> Result<u64> {
     }
 }
 
-/// Applies sync options to a table's definition. An option that `RESET` names has no value.
+/// Applies sync options to a table's definition. An option whose value is `None` is reset.
 pub(super) fn configure(table: &mut Collection, given: &[(String, Option<String>)]) -> Result<()> {
     let mut synced = table.properties.synced.clone();
     for (name, value) in OPTIONS
@@ -82,8 +82,9 @@ pub(super) fn configure(table: &mut Collection, given: &[(String, Option<String>
     Ok(())
 }
 
-/// Marks a table's foreign keys as `NOT VALID` if the referencing or the referenced table is subscribed. Rows that sync
-/// pulls are not checked against foreign keys, so neither the planner nor the load of a dump may rely on these keys (C1).
+/// Marks a table's foreign keys as `NOT VALID` if a sync subscription fills the referencing or the referenced table. Rows
+/// pulled from the server are not checked against foreign keys. So neither the planner nor the loading of a dump may rely
+/// on these keys (C1).
 pub(in crate::ddl) fn invalidate_references(table: &mut Collection, catalog: &Snapshot) {
     let is_replica = |table: &Collection| table.properties.subscribed.is_some();
     let is_from_replica = is_replica(table);
@@ -94,7 +95,7 @@ pub(in crate::ddl) fn invalidate_references(table: &mut Collection, catalog: &Sn
 }
 
 /// Checks the definition of a synced or subscribed table, and fails if sync does not support it. It also removes dropped
-/// columns from the option `sync_counters`. `epoch` supplies a new sync epoch if the table needs one.
+/// columns from the option `sync_counters`. `epoch` is called if the table's merge metadata needs a new epoch number.
 pub(in crate::ddl) fn fit(table: &mut Collection, epoch: impl FnOnce() -> u64) -> Result<()> {
     if !table.properties.takes_part_in_sync() {
         return Ok(());
@@ -156,8 +157,8 @@ pub(in crate::ddl) fn fit(table: &mut Collection, epoch: impl FnOnce() -> u64) -
     Ok(())
 }
 
-/// Fails with 42501 if the change would make a subscription read a different or additional column. The subscription's login
-/// may have more privileges on the server than the table's owner is meant to use.
+/// Fails with 42501 if a schema change adds or renames a synced column of a subscribed table. The subscription would then
+/// read another column from the server. Its login there may have more privileges than the table's owner is meant to use.
 pub(super) fn refuse_new_columns(old: &Collection, new: &Collection) -> Result<()> {
     if new.properties.subscribed.is_none() {
         return Ok(());
@@ -177,8 +178,8 @@ pub(super) fn refuse_new_columns(old: &Collection, new: &Collection) -> Result<(
     }
 }
 
-/// Fails with 0A000 if the table is subscribed, because the operation `what` would change its rows without telling the
-/// server.
+/// Fails with 0A000 if a sync subscription fills the table. `what` names the refused operation, which would change the
+/// table's rows without telling the server.
 pub(super) fn refuse_subscribed(table: &Collection, what: &str) -> Result<()> {
     match &table.properties.subscribed {
         Some(own) => Err(Failure::unsupported(format!("{what} a subscribed table"))
@@ -187,8 +188,8 @@ pub(super) fn refuse_subscribed(table: &Collection, what: &str) -> Result<()> {
     }
 }
 
-/// Adjusts the sync properties in `new` for a table rewrite. The rows' stamps (their merge metadata) stay valid only if the
-/// table keeps its rows and their keys.
+/// Adjusts the sync properties of `new`, the replacement of `old` in a table rewrite. The rows' merge metadata (stamps)
+/// stays valid only if the rewrite keeps the rows and their keys.
 pub(super) fn rewrite(old: &Collection, new: &mut Collection, keeps_rows: bool) -> Result<()> {
     let key = |table: &Collection| {
         Vec::from_iter(

@@ -9,7 +9,7 @@ use super::columns::dropped;
 
 /// The name of the option that says which column holds a row's time.
 pub const TIME_COLUMN: &str = "time_column";
-/// The name of the option that sets the time span whose rows expire together.
+/// The name of the time series option that sets the length of a period. The rows of one period expire together.
 pub const PERIOD: &str = "period";
 /// The name of the option that sets how long rows are kept.
 pub const RETENTION: &str = "retention";
@@ -36,7 +36,7 @@ pub fn retention(collection: &Collection) -> Result<Option<Interval>> {
     interval(collection, RETENTION)
 }
 
-/// Returns the option `period` of a time series: the time span whose rows expire together. `None` if it is not set.
+/// Returns the option `period` of a time series, or `None` if it is not set. The rows of one period expire together.
 pub fn period(collection: &Collection) -> Result<Option<Interval>> {
     match interval(collection, PERIOD)? {
         Some(period) if period.months != 0 && (period.days != 0 || period.micros != 0) => {
@@ -137,7 +137,7 @@ fn merges_points(collection: &Collection) -> bool {
     option(collection, MERGE_POINTS) == Some("true")
 }
 
-/// Returns the 0A000 error for declaring a primary key on a table that merges points.
+/// Returns the 0A000 error for declaring a primary key on a time series that has the option `merge_points`.
 pub fn key_beside_points() -> Failure {
     Failure::unsupported("a primary key in a table that merges points").with_hint(format!(
         "Use a unique constraint, or set {MERGE_POINTS} to false."

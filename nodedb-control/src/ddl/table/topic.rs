@@ -161,7 +161,8 @@ fn has_plain_properties(table: &Collection) -> bool {
     table.properties == allowed
 }
 
-/// Fails with 0A000 if a changed definition puts a topic into a partition tree, whose writes would bypass `PUBLISH`.
+/// Fails with 0A000 if a changed definition makes a topic part of a partition tree. Writes through the tree would bypass
+/// `PUBLISH`.
 pub(super) fn check(table: &Collection) -> Result<()> {
     let is_in_tree = table.is_partitioned() || table.bound().is_some();
     super::create::refuse(table.is_topic() && is_in_tree, "partitioning with a topic")

@@ -19,7 +19,7 @@ use crate::node::Node;
 /// Identifies an advisory lock. It includes the database, because each database has its own advisory locks.
 pub(crate) type Key = (DatabaseId, AdvisoryKey);
 
-/// A session in its role as the owner of advisory locks.
+/// The state of a session as a holder of advisory locks.
 #[derive(Debug)]
 pub struct Owner {
     session: SessionId,
@@ -54,8 +54,8 @@ impl Owner {
         Charge::new(self.account.clone()).add(LOCK_BYTES)
     }
 
-    /// Returns the id that stands for the session in the wait-for graph. These ids count down from the maximum, because
-    /// transaction ids count up from 0.
+    /// Returns the pseudo transaction id that represents the session in the wait-for graph. These ids count down from the
+    /// maximum, so they do not collide with real transaction ids, which count up from 0.
     pub(crate) fn name(&self) -> TxnId {
         TxnId(u64::MAX - self.session.0)
     }
@@ -78,8 +78,8 @@ impl Owner {
     }
 }
 
-/// A guard that records a transaction as the current one of an advisory lock owner until it is dropped. See
-/// [`Owner::within`].
+/// A guard that marks a transaction as its session's current one, for the purposes of advisory locks. Dropping the guard
+/// clears the mark. See [`Owner::within`].
 pub struct WithinTxn(Arc<Owner>);
 
 impl Drop for WithinTxn {
@@ -196,7 +196,7 @@ impl Advisory {
         done
     }
 
-    /// The locks that are held or awaited.
+    /// Lists the advisory locks that are held or awaited.
     pub(super) fn requests(&self) -> Vec<Request> {
         let mut all = Vec::new();
         for (key, lock) in &self.lock().by_key {
@@ -291,7 +291,7 @@ impl Drop for Queued<'_> {
     }
 }
 
-/// Acquires a lock if it is free.
+/// Tries to acquire an advisory lock without waiting. Returns `None` if the lock is not available.
 pub(crate) fn try_lock(
     node: &Arc<Node>,
     owner: &Arc<Owner>,

@@ -94,7 +94,8 @@ impl TableLocks {
         all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tries to take a table lock. If it conflicts, the error holds a handle for waiting until the next release.
+    /// Tries to take a table lock. On a conflict, the error holds a handle with which the caller can wait for the next
+    /// release.
     pub(crate) fn enter(
         &self,
         collection: CollectionId,
@@ -148,7 +149,7 @@ impl TableLocks {
         }
     }
 
-    /// Whether a transaction holds or awaits the exclusive lock.
+    /// Whether any transaction holds or awaits the exclusive lock on this table.
     pub(crate) fn is_taken(&self, collection: CollectionId) -> bool {
         self.lock()
             .by_id

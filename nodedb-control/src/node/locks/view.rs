@@ -45,8 +45,8 @@ fn requests(node: &Node) -> Vec<Request> {
     all
 }
 
-/// Returns the process ids of the sessions that block the given session. A blocker holds a conflicting lock, or waits for
-/// the exclusive lock while the given session waits for the shared one.
+/// Returns the process ids of the sessions that block the given session. A session blocks it by holding a conflicting lock.
+/// A session that waits for an exclusive lock also blocks requests for the same lock in shared mode.
 pub(in crate::node) fn blockers(node: &Node, process_id: i32) -> Vec<i32> {
     let all = requests(node);
     let is_own = |request: &Request| request.session.0 as i32 == process_id;

@@ -22,7 +22,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A number of events.
+/// An atomic counter for the statistics views.
 #[derive(Default)]
 pub struct Counter(AtomicU64);
 
@@ -92,7 +92,7 @@ pub struct TableCounters {
     pub key_lookups: Counter,
     index_scans: Mutex<BTreeMap<IndexId, u64>>,
     pub written: Written,
-    /// The table's row count, as counted for the last statement that showed it.
+    /// The table's row count. It is refreshed when a statement displays it.
     pub rows: Counter,
     pub vacuums: Runs,
     pub analyses: Runs,
@@ -133,8 +133,8 @@ impl DatabaseCounters {
 }
 
 impl TableCounters {
-    /// Counts a scan of an index. On its first scan, the counters of indexes for which `exists` returns false are
-    /// discarded.
+    /// Counts a scan of an index. When an index is scanned for the first time, this also discards the counters of dropped
+    /// indexes, for which `exists` returns false.
     pub fn scan_index(&self, index: IndexId, exists: impl Fn(IndexId) -> bool) {
         let mut scans = lock(&self.index_scans);
         if !scans.contains_key(&index) {

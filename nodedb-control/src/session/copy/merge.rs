@@ -83,16 +83,16 @@ fn assigning(collection: &Collection, columns: &[usize]) -> Sql {
 }
 
 impl CopyIn {
-    /// Tells the `COPY` to expect duplicate keys. It then buffers rows longer, and merges buffered rows with the same key
-    /// if the table has nothing to compute or check.
+    /// Tells the `COPY` to expect duplicate keys. It then buffers more rows before sending them. Buffered rows with the
+    /// same key are merged, provided that the table has no values to compute or check.
     ///
-    /// Any other duplicate fails with 23505. That error is not logged, because the caller then writes all rows again with a
-    /// [`Merging`].
+    /// A duplicate that is not merged fails with 23505. That error is not logged, because the caller then writes all rows
+    /// again with a [`Merging`].
     pub fn expect_duplicates(&mut self) {
         self.expects_duplicates = true;
     }
 
-    /// Merges the buffered rows of the `COPY` that have the same key.
+    /// Merges the rows with equal keys in the buffer of the `COPY`.
     pub(super) async fn merge_held(&mut self) -> Result<()> {
         if !self.expects_duplicates || !self.takes_cells() {
             return Ok(());

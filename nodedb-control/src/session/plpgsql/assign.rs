@@ -23,7 +23,7 @@ enum Key<'a> {
 }
 
 impl Machine<'_> {
-    /// Assigns a value to a target.
+    /// Assigns a value to a PL/pgSQL variable, or to one of its fields or elements.
     #[inline]
     pub async fn assign(&mut self, target: &Target, value: Value) -> Result<()> {
         match target.path.is_empty()

@@ -58,7 +58,8 @@ impl Layout {
 #[derive(Clone)]
 pub(super) enum VariableType {
     Scalar(DataType),
-    /// A type whose values need checks or a lookup. Assigning to such a variable runs a SQL statement that casts the value.
+    /// A type whose values must be checked or looked up when they are assigned. Each assignment runs a SQL statement that
+    /// casts the value.
     Cast(Rc<CastType>),
     /// The type of the trigger variable `TG_ARGV`.
     TriggerArguments,
@@ -100,13 +101,14 @@ pub(super) struct Plan {
     pub simple: Option<SimpleExpression>,
     /// The row type of the statement's result, if it returns rows.
     pub layout: Option<Rc<Layout>>,
-    /// The variables that the statement uses and whose type can change, such as records. Each is listed with its type at
-    /// planning time.
+    /// The statement's variables whose type can change at run time, such as records. Each is listed with the type that it
+    /// had when the statement was planned.
     pub shapes: Vec<(Slot, Shape)>,
-    /// If set, the plan is valid only in this session. This is the case if the statement reads catalog tables, which show
-    /// the session's settings.
+    /// The only session in which the plan is valid, or `None` if it is valid in all. It is set if the statement reads
+    /// catalog tables, because these show the session's settings.
     pub session: Option<SessionId>,
-    /// The validation epoch in which the plan was last found valid. The plan is not checked again until the epoch changes.
+    /// The epoch (see `Compiled::next_epoch`) in which the plan was last found valid. The plan is not checked again until a
+    /// new epoch begins.
     pub checked: Cell<u64>,
 }
 
@@ -117,7 +119,7 @@ pub(super) struct Compiled {
     pub name: String,
     pub types: Vec<VariableType>,
     pub plans: Vec<RefCell<Option<Rc<Plan>>>>,
-    /// The transition tables of a trigger. They occupy the slots after the routine's variables.
+    /// The transition tables of a trigger. They are stored in the variable slots that follow the routine's own variables.
     pub tables: Vec<(Arc<str>, RowType)>,
     epochs: Cell<u64>,
     _pins: Vec<Pin>,
@@ -172,8 +174,8 @@ impl Compiled {
         all.map(|((name, rows), slot)| Variable::transition_table(name, slot, *rows))
     }
 
-    /// Returns a new epoch number for validating cached plans, which no call of this body has used. A call starts a new
-    /// epoch whenever its plans may have become invalid.
+    /// Returns a new epoch number, which no call of this routine has used before. Cached plans are validated once per
+    /// epoch. A call starts a new epoch whenever its plans may have become invalid.
     pub fn next_epoch(&self) -> u64 {
         self.epochs.set(self.epochs.get() + 1);
         self.epochs.get()

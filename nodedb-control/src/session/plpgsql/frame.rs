@@ -33,7 +33,8 @@ pub(super) struct Row {
 #[derive(Clone)]
 pub(super) enum Content {
     Scalar(Value),
-    /// A scalar value together with its type, for a variable whose declaration does not give one.
+    /// A scalar value together with its type. Used for a variable that has no declared type, such as the operand of a
+    /// `CASE`.
     Operand(Value, DataType),
     Row(Row),
 }
@@ -109,7 +110,8 @@ pub(super) struct Frame<'a> {
     slots: Vec<Content>,
     /// The rows of the trigger's transition tables, in the order of [`Compiled::tables`].
     pub tables: Vec<Arc<Value>>,
-    /// The current epoch of plan validation. A cached plan that was found valid in this epoch need not be checked again.
+    /// A number that changes whenever cached plans may have become outdated. A plan that was validated under the current
+    /// number need not be checked again.
     pub epoch: u64,
     bytes: usize,
     memory: Charge,
@@ -141,7 +143,7 @@ impl<'a> Frame<'a> {
         frame
     }
 
-    /// Starts a new epoch, so that plans are validated again before their next use.
+    /// Marks the routine's cached plans as possibly outdated, so that each is validated again before its next use.
     pub fn invalidate(&mut self) {
         self.epoch = self.code.next_epoch();
     }
@@ -154,7 +156,7 @@ impl<'a> Frame<'a> {
         self.slots[self.code.body.found] = Content::Scalar(Value::Bool(found));
     }
 
-    /// Returns the value of a variable, or of one of its fields, that a statement uses as a parameter.
+    /// Returns the value to bind for a statement parameter that refers to a PL/pgSQL variable or to one of its fields.
     #[inline]
     pub fn value(&self, used: VariableUse) -> Result<Value> {
         let Some(content) = self.slots.get(used.slot) else {

@@ -41,7 +41,7 @@ pub(super) struct Machine<'a> {
     /// The row count of the last statement, for `GET DIAGNOSTICS`.
     pub row_count: u64,
     pub may_commit: bool,
-    /// The result of the call that is being built. `None` in a `DO` block and in a trigger function.
+    /// The call's result, while it is being built. `None` in a `DO` block and in a trigger function.
     pub output: Option<Output<'a>>,
 }
 
@@ -77,7 +77,8 @@ pub(super) enum Items {
     Elements {
         array: Array,
         next: usize,
-        /// The number of dimensions of each item. With 0, the items are single elements.
+        /// The `SLICE` value of a `FOREACH` loop: the number of array dimensions in each item. With 0, the items are single
+        /// elements.
         slice: usize,
         _memory: Charge,
     },
@@ -471,7 +472,7 @@ impl<'a> Machine<'a> {
         }
     }
 
-    /// The failure that the innermost handler has caught.
+    /// Returns the error that the innermost running exception handler has caught, if any.
     pub fn handled(&self) -> Option<&Failure> {
         self.stack.iter().rev().find_map(|control| match control {
             Control::Handler { failure, .. } => Some(failure),

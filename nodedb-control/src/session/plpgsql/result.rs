@@ -15,8 +15,8 @@ use super::frame::{Content, Row};
 use super::machine::Machine;
 use crate::transaction::routine_calls::Returned;
 
-/// The result of a function or procedure call while it is being built: its declared type and, for a set-returning function,
-/// the rows collected so far.
+/// Collects the result of a function or procedure call. It holds the declared result type and, for a set-returning
+/// function, the rows returned so far.
 pub(super) struct Output<'a> {
     callee: &'a Callee,
     /// Set if the result is a row whose fields are known.

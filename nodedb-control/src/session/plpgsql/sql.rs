@@ -331,8 +331,8 @@ impl Machine<'_> {
         Err(Failure::new(SqlState::FeatureNotSupported, refusal))
     }
 
-    /// Prepares the single statement that a loop, a cursor or `RETURN QUERY` reads. Fails with 42P11 unless it returns
-    /// rows.
+    /// Prepares the query of a loop, a cursor or `RETURN QUERY`. Fails with 42P11 unless the query is a single statement
+    /// that returns rows.
     pub async fn query(&mut self, query: &Rows) -> Result<Ready> {
         let no_cursor = |what: &str| {
             Failure::new(

@@ -52,8 +52,8 @@ fn value_of(name: &str, data: &TriggerData) -> Result<Value> {
 }
 
 impl Machine<'_> {
-    /// Initializes the variables of a trigger function from `data`. The values of visible columns are moved out of the rows
-    /// of `data`.
+    /// Initializes the variables of a trigger function, such as `NEW` and `OLD`, from `data`. The values of non-hidden
+    /// columns are moved out of `data`, not copied.
     pub fn set_trigger(&mut self, data: &mut TriggerData) -> Result<()> {
         let style = self.session.style();
         for (slot, row) in [(NEW, &mut data.new), (OLD, &mut data.old)] {

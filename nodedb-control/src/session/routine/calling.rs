@@ -246,8 +246,8 @@ async fn call_procedure(
 }
 
 impl StatementContext {
-    /// Opens the channel through which a statement in a transaction calls routines. The session must serve the returned
-    /// requests.
+    /// Opens the channel through which a statement in a transaction calls routines. Returns the receiving end, whose
+    /// requests the session must execute.
     pub(in crate::session) fn open_channel(&mut self) -> Requests {
         let (calls, requests) = routine_calls::channel();
         if let Some(command) = &self.command {

@@ -35,8 +35,8 @@ struct Around {
 }
 
 impl<'s> Isolated<'s> {
-    /// Switches the session to `role` and isolates it. Names are then looked up in the schemas of `table` and `routine`,
-    /// and then in `public`. Does nothing if `role` is `None` or the current role.
+    /// Switches the session to `role` and hides the session's search path and temporary objects. Names are looked up in the
+    /// schemas of `table` and `routine`, and then in `public`. Does nothing if `role` is `None` or the current role.
     pub fn enter(
         session: &'s mut Session,
         role: Option<RoleId>,
@@ -98,8 +98,8 @@ impl Drop for Isolated<'_> {
     }
 }
 
-/// Fails with 0A000 if the running routine is isolated, which means that it may leave no state behind in the session.
-/// `what` names the refused action.
+/// Fails with 0A000 if the current routine runs in isolation under another role. Such a routine must leave no state behind
+/// in the session. `what` names the refused action.
 pub(in crate::session) fn check_not_isolated(session: &Session, what: &str) -> Result<()> {
     if !session.inner.is_isolated.get() {
         return Ok(());

@@ -40,8 +40,8 @@ const ARGUMENT_COPIES: usize = 2;
 pub(super) type Definer = Option<(RoleId, Arc<str>)>;
 
 impl Session {
-    /// Runs one call of a routine in the session's transaction. `calling_command` is the calling statement's command, which
-    /// determines the snapshot that the statement reads.
+    /// Runs one call of a routine in the session's transaction. `calling_command` identifies the calling statement and its
+    /// snapshot.
     pub async fn invoke(
         &mut self,
         call: Invocation,

@@ -94,8 +94,8 @@ impl StatementLocks {
         self.done.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Prepares for a rerun of the statement. The locks that earlier runs have taken or released are remembered for the new
-    /// run.
+    /// Prepares for a retry of the statement. The retry remembers which advisory locks the earlier attempts have taken or
+    /// released.
     pub fn begin_again(&self) {
         let mut done = self.done();
         let done = &mut *done;

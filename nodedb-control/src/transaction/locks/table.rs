@@ -186,7 +186,7 @@ async fn wait_to_share(
     }
 }
 
-/// Takes the shared lock on the table in which a plan writes or locks rows. Fails with 40001 (retry) if the catalog has
+/// Takes the shared lock of a table before a plan writes or locks its rows. Fails with 40001 (retry) if the catalog has
 /// changed since planning.
 pub(crate) async fn enter_planned(
     context: &StatementContext,

@@ -132,10 +132,11 @@ pub(super) async fn present_if_used(
     }
 }
 
-/// Fails with 23503 if a removed key is still referenced and also belongs to a second row of the referenced table. A
-/// referential action would then wrongly change the rows that refer to the second row (W4).
+/// Fails with 23503 if a key was removed from one row of the referenced table, but is still referenced and still exists in
+/// a second row. A referential action would wrongly change the rows that refer to the second row (W4).
 ///
-/// Such duplicate keys can exist while a replica's changes are applied with unique checks postponed (a relaxed replay).
+/// Such duplicate keys can exist while the changes from a sync replica are applied, because unique checks are then
+/// postponed.
 pub(super) async fn refuse_shared_keys(
     context: &StatementContext,
     command: &Command,

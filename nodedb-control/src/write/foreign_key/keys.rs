@@ -45,7 +45,7 @@ impl Keys {
         self.0.is_empty()
     }
 
-    /// Returns the keys that are not in `known`, and adds their key bytes to `known`.
+    /// Returns the keys that are not in `known` yet, and marks them as known by adding their encoded bytes to that set.
     pub fn unless_in(mut self, known: &mut Keys) -> Keys {
         self.0
             .retain(|key, _| known.0.insert(key.clone(), Vec::new()).is_none());
@@ -57,9 +57,11 @@ impl Keys {
     }
 }
 
-/// Encodes `values` as a key of the referenced table. Returns `None` if no such key can equal them. `order` lists the
-/// positions of the values in the order of the key's columns. `index` is the referenced unique index, or `None` for the
-/// primary key.
+/// Encodes the foreign key `values` as a lookup key for the referenced table. Returns `None` if the values cannot match any
+/// key of that table.
+///
+/// For each column of the referenced key, `order` gives the position of its value in `values`. `index` is the referenced
+/// unique index, or `None` for the primary key.
 pub(super) fn referenced_key(
     to: &Collection,
     index: Option<&Index>,
@@ -86,7 +88,7 @@ pub(super) fn referenced_key(
     Ok(key::check_length(&bytes).is_ok().then(|| bytes.into()))
 }
 
-/// Builds the SQL expression by which a query compares a referencing column with the referenced one. As in
+/// Builds the SQL expression that a query uses to compare a foreign key column with the column that it references. As in
 /// [`referenced_key`], trailing blanks are ignored if the referenced column is `char(n)`.
 pub(crate) fn compared(value: Sql, own: &Column, referenced: &Column) -> Sql {
     match (own.data_type, referenced.data_type) {

@@ -54,7 +54,8 @@ pub(super) enum Check {
         of: Arc<Collection>,
         reference: Reference,
         keys: Vec<Vec<Value>>,
-        /// A guard that stops the statement's triggers from altering the table `of` until the check has run or is queued.
+        /// A guard that keeps the statement's triggers from altering the referencing table (`of`). It is held until the
+        /// check has run or has been deferred.
         _in_use: Rc<[CollectionId]>,
     },
 }

@@ -40,7 +40,7 @@ impl Loaded {
     }
 }
 
-/// A row from a prefix listing, with the bytes of its key.
+/// A row that was found by a key prefix scan, with the bytes of its key.
 pub type LoadedItem = (Arc<[u8]>, Loaded);
 
 /// The rows that were read in advance for a key operation that runs on another thread.

@@ -25,14 +25,15 @@ const UNNOTED_MAX: usize = 1024;
 
 type Positions = HashMap<(*const Table, Arc<[u8]>), usize, KeyHasher>;
 
-/// Supplies rows to the key operations of an autocommit request. It collects their writes in a write plan, which also holds
-/// the row locks.
+/// Supplies rows to the key operations of an autocommit request. The operations' writes are collected in a write plan,
+/// which also holds the row locks.
 pub struct Planning<'a> {
     state: &'a State,
     run: &'a Run,
     pub plan: Plan<'a>,
     pub dependencies: Dependencies,
-    /// Whether the request has failed on a row lock that will be released soon, so that it can wait and retry.
+    /// Whether the request may wait and retry after it has run into a locked row. True if the lock will be released soon,
+    /// because no open transaction holds it.
     pub may_wait: bool,
     /// Of the plan's rows. Most requests read no row twice, so it is filled late.
     positions: Positions,

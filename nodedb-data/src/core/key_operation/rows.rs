@@ -40,15 +40,17 @@ const FEW: usize = 8;
 /// Identifies a row in a request: the position of its table in the request, and its key.
 pub type RowKey = (usize, Arc<[u8]>);
 
-/// A source from which key operations read rows, and to which they write them.
+/// The interface through which key operations read and write rows.
 pub trait Source {
-    /// A handle to a row that was read, with which the row can be written.
+    /// A handle that is returned when a row is read, and is needed to write that row.
     type Handle;
 
-    /// Whether a key operation that reads or writes a large value may be moved to another thread while the request waits.
+    /// Whether a key operation may be moved to another thread if it reads or writes a large value. The request waits
+    /// meanwhile.
     fn may_detach(&self) -> bool;
 
-    /// Returns the transaction that will own the out-of-line values that key operations write, if there is one.
+    /// Returns the transaction that owns any large values that the key operations store out of line, if there is such a
+    /// transaction.
     fn transaction(&self) -> Option<Rc<Transaction>> {
         None
     }
@@ -417,7 +419,7 @@ pub fn committed(newest: &NewestVersion) -> KeyRow {
     }
 }
 
-/// Returns the row with its `is_expired` flag set for the time `now_us`.
+/// Sets the row's `is_expired` flag according to the time `now_us`, and returns the row.
 pub fn judged(table: &Table, row: Option<KeyRow>, now_us: i64) -> Result<Option<KeyRow>> {
     let Some(mut row) = row else {
         return Ok(None);

@@ -20,7 +20,7 @@ pub(super) struct Prepared {
     pub at: Vec<PreparedAt>,
     /// Bytes of the rows, as the log has them.
     bytes: usize,
-    /// Whether the prepared rows were left in the WAL because they are too many to keep in memory. They are read back when
+    /// Whether the prepared rows are only in the WAL, because there are too many to keep in memory. They are read back when
     /// the transaction's outcome is found.
     pub is_out: bool,
     pub decision: Option<CommitTs>,
@@ -38,7 +38,8 @@ pub struct InDoubt {
 }
 
 impl InDoubt {
-    /// Adds a Prepare record from the WAL frame at `at`. If `may_hold` is true, its rows may be kept in memory.
+    /// Registers a Prepare record that WAL replay has found in the frame at `at`. If `may_hold` is true, the record's rows
+    /// may be kept in memory.
     pub(super) fn add(
         &mut self,
         record: &Record<'_>,
@@ -74,7 +75,7 @@ impl InDoubt {
             .push((header.collection, header.schema_version, effects));
     }
 
-    /// Removes and returns the prepared rows that an outcome record refers to.
+    /// Removes and returns the prepared rows of the transaction that the record `outcome` commits or aborts.
     pub(super) fn take(&mut self, outcome: &RecordHeader) -> Option<Prepared> {
         let open = self.prepared.remove(&(outcome.txn, outcome.shard))?;
         self.held_bytes -= open.bytes;
@@ -85,8 +86,8 @@ impl InDoubt {
         std::mem::take(self).prepared
     }
 
-    /// Records the decision that `txn` is committed. `entry` is the Raft log entry with the decision, or `u64::MAX` if the
-    /// decision comes from a WAL.
+    /// Records that `txn` is committed. `entry` is the index of the Raft log entry that holds the commit decision, or
+    /// `u64::MAX` if the decision was read from a WAL.
     pub fn note_decision(&mut self, txn: TxnId, commit_ts: CommitTs, entry: u64) {
         let shards = (txn, ShardId(0))..=(txn, ShardId(u16::MAX));
         for (_, prepared) in self.prepared.range_mut(shards) {
@@ -95,13 +96,15 @@ impl InDoubt {
         }
     }
 
-    /// The first Raft log entry that decides one of the transactions in doubt, or `u64::MAX` if there is none.
+    /// Returns the index of the earliest Raft log entry that holds the commit decision of an in-doubt transaction, or
+    /// `u64::MAX` if there is none.
     pub fn first_decision_entry(&self) -> u64 {
         let entries = self.prepared.values().map(|p| p.decision_entry);
         entries.min().unwrap_or(u64::MAX)
     }
 
-    /// For each transaction in doubt and each of its shards, the WAL chain and position of the first Prepare record.
+    /// Returns the WAL position of the first Prepare record of each in-doubt transaction, once for each shard that the
+    /// transaction has written.
     pub fn first_frames(&self) -> impl Iterator<Item = (ChainId, Position)> {
         let all = self.prepared.values().flat_map(|prepared| &prepared.at);
         all.filter_map(|at| at.frames.first().copied())

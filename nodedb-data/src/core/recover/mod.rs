@@ -147,8 +147,7 @@ async fn complete_inventory(
     Ok(inventory::complete(&state.io, data_dir, &files).await?)
 }
 
-/// Resolves the transactions in doubt and recovers the indexes. On a cluster node, this runs only when the node's tenure as
-/// leader begins.
+/// Resolves the in-doubt transactions and recovers the indexes. A cluster node does this only when it becomes the leader.
 pub async fn resolve(state: &Rc<State>) -> Result<()> {
     resolve_in_doubt(state, state.take_in_doubt()?).await?;
     recover_indexes(state).await

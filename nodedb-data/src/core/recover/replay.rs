@@ -29,8 +29,8 @@ struct Unresolved {
     decision: Option<CommitTs>,
 }
 
-/// The state of WAL replay during recovery. It applies the records of earlier server starts that are missing from this
-/// core's checkpoints.
+/// The state of WAL replay during recovery. The replay applies the records that were logged before the restart and are not
+/// in this core's checkpoints.
 pub struct Replay<'a> {
     state: &'a State,
     start: &'a Start,
@@ -222,8 +222,8 @@ impl State {
         }
     }
 
-    /// Removes and returns the transactions that have no outcome in some shard of this core, each with its commit decision
-    /// if one was found.
+    /// Removes and returns the in-doubt transactions: those that lack a commit or abort record in some shard of this core.
+    /// Each comes with its commit timestamp, if a commit decision was found.
     pub(super) fn take_in_doubt(&self) -> Result<Vec<(Rc<Transaction>, Option<CommitTs>)>> {
         let mut open: BTreeMap<TxnId, Unresolved> = BTreeMap::new();
         for ((txn, shard), prepared) in self.in_doubt.borrow_mut().take_all() {

@@ -17,8 +17,8 @@ use crate::wal::{Chain, Position};
 pub struct Start {
     /// By shard; `None` where there is no checkpoint.
     roots: Vec<Option<Root>>,
-    /// The prepared transactions that had no outcome yet when a shard of this core was checkpointed, each with that shard.
-    /// Their Prepare records precede the checkpoint.
+    /// The transactions that were prepared but had no outcome yet when a shard of this core was checkpointed. Each is
+    /// paired with the id of that shard. Their Prepare records precede the checkpoint in the WAL.
     pub open: BTreeSet<(TxnId, ShardId)>,
 }
 
@@ -27,18 +27,19 @@ pub struct Start {
 pub enum ReplayFrom {
     /// The WAL chain need not be replayed, because every shard has a later checkpoint.
     Nowhere,
-    /// All existing segments of the WAL chain must be replayed, because some shard has no checkpoint from the chain's
-    /// server start or a later one.
+    /// All existing segments of the WAL chain must be replayed. This is needed if some shard has not been checkpointed
+    /// since the server start that began the chain, or may have to look up a commit decision in the chain.
     ///
-    /// Missing segments do no harm. A core removes segments only when all its own shards have a checkpoint, so the shard
-    /// without one belonged to another core. For such a shard the chain holds only commit decisions, and those are kept as
-    /// long as a shard may look them up.
+    /// Segments that were already removed are not needed. A core removes segments only after checkpointing all its own
+    /// shards. Shards of other cores need only the commit decisions in the chain, and those are kept as long as a shard may
+    /// look them up.
     Beginning,
     Position(Position),
 }
 
 impl Start {
-    /// Reads the checkpoint roots of all shards, loads this core's shards, and records which WAL the other shards need.
+    /// Loads this core's shards from their checkpoints. Also reads the checkpoint roots of the other cores' shards, to
+    /// record which WAL those shards need.
     pub async fn load(state: &State, dir: &Path) -> Result<Start> {
         let mut start = Start::default();
         for shard in (0..state.config.shards).map(ShardId) {
@@ -95,7 +96,7 @@ impl Start {
         Ok(())
     }
 
-    /// The roots of the shards that have a checkpoint.
+    /// Iterates over the root records of the shards' checkpoints. Shards without a checkpoint are skipped.
     pub fn roots(&self) -> impl Iterator<Item = &Root> {
         self.roots.iter().flatten()
     }

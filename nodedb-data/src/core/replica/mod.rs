@@ -192,8 +192,8 @@ impl Replication {
         self.committed.borrow_mut().push_back(work);
     }
 
-    /// Queues records that Raft has committed for another WAL write, in their original order. Called after their first
-    /// write was abandoned on a full disk.
+    /// Queues Raft-committed records to be written to the WAL again, in their original order. Called when the first write
+    /// was abandoned because the disk was full.
     pub fn retry(&self, abandoned: Vec<Work>) {
         let mut committed = self.committed.borrow_mut();
         for work in abandoned.into_iter().rev() {
@@ -231,7 +231,7 @@ impl State {
         replication.advanced.notify();
     }
 
-    /// The core's background task that processes the deliveries of the Raft thread. It ends only on a failure.
+    /// The core's background task that processes the messages from the Raft thread. It ends only on a failure.
     pub async fn replicate(self: Rc<State>) {
         let replication = self.replication.as_ref().expect("a cluster node");
         loop {
@@ -303,7 +303,7 @@ impl State {
         self.publish_applied(replication);
     }
 
-    /// Appends the records that Raft has committed to the WAL, as far as the WAL has room.
+    /// Appends Raft-committed records to the WAL, as many as there is room for.
     pub fn log_committed(&self, replication: &Replication) {
         let wal = self.wal();
         let mut committed = replication.committed.borrow_mut();

@@ -48,8 +48,8 @@ impl State {
         loads.and(result)
     }
 
-    /// Logs and applies the outcome of a transaction. A commit decision must take effect, so a full disk only delays this
-    /// call.
+    /// Logs and applies the outcome of a transaction. If the disk is full, the call waits instead of failing, because a
+    /// commit decision must take effect.
     ///
     /// On a read-only node the outcome is applied without being logged. That is safe because the decision is already
     /// durable, and the next start logs the outcome.
@@ -101,7 +101,8 @@ impl State {
         }
     }
 
-    /// Logs the abort of a transaction that has not voted, if it has Prepare records.
+    /// Logs an abort for a transaction that has written Prepare records but has not voted. Does nothing if there are no
+    /// such records.
     pub(super) async fn abort_logged(&self, transaction: &Rc<Transaction>) {
         if transaction.first_frame().is_some() {
             // It fails only when the tenure is over.

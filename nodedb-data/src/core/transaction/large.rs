@@ -22,7 +22,8 @@ use crate::store::row_log::pieces::{PIECE_BYTES, Reservation};
 const HEADER_BYTES: usize = 1024;
 
 impl Transaction {
-    /// Keeps out-of-line values until the transaction has ended and its rows are applied.
+    /// Keeps the out-of-line values in `reservation` from being freed until the transaction has ended and its rows are
+    /// applied.
     pub fn keep(&self, reservation: Reservation) {
         self.values.borrow_mut().push(reservation);
     }
@@ -103,7 +104,8 @@ impl LargeRows<'_> {
     }
 }
 
-/// The out-of-line values of a large row's after image, while they are read back from the WAL.
+/// Collects the out-of-line values of a large row while they are read back from the WAL. Only the values of the row's new
+/// version (the after image) are collected.
 pub(super) struct Incoming {
     reservation: Reservation,
     total: usize,

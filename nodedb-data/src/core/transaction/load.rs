@@ -131,8 +131,11 @@ impl LoadState {
         self.tables.borrow().is_empty()
     }
 
-    /// Waits until no request is loading or materializing the transaction's rows. Such a request can still be running when
-    /// the commit arrives, because a statement that has received enough rows ends without waiting for all cores.
+    /// Waits until no request is working on the transaction's bulk-loaded rows, either loading them or converting them to
+    /// ordinary rows.
+    ///
+    /// Such a request can still be running at commit time, because a statement that has received enough rows does not wait
+    /// for all cores.
     pub async fn until_idle(&self) {
         if !self.is_empty() {
             drop(self.queue.enter().await);
@@ -475,8 +478,8 @@ impl State {
         logged
     }
 
-    /// Releases the write intents of a transaction's finished bulk loads. Only the loads of statements numbered `from` and
-    /// later are affected.
+    /// Releases the write intents of the finished bulk loads that the transaction made in the statements numbered `from`
+    /// and later.
     pub(super) async fn release_loads(&self, transaction: &Transaction, from: CommandNumber) {
         let loaded = &transaction.loaded;
         for table in loaded.tables() {
@@ -534,8 +537,8 @@ impl State {
         let _ = self.end_chunk(rows, Outcome::Aborted).await;
     }
 
-    /// Whether the request `op` accesses a collection into which its transaction has bulk-loaded rows that statements
-    /// cannot see yet.
+    /// Whether the request `op` accesses a collection that holds bulk-loaded rows of the same transaction. Only rows that
+    /// are not yet visible to the transaction's statements count.
     pub fn has_loaded_rows(&self, statement: &Statement, op: &Op) -> bool {
         let Some(transaction_ref) = &statement.transaction_ref else {
             return false;

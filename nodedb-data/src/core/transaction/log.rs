@@ -28,7 +28,7 @@ const ROW_BYTES_PER_UNIT: usize = 256;
 const BYTES_AT_ONCE: usize = 8 << 10;
 
 impl State {
-    /// Appends the Prepare records, in as many frames as they need.
+    /// Appends a transaction's Prepare records to the WAL, using as many frames as needed.
     pub(super) async fn log_prepare(
         &self,
         transaction: &Rc<Transaction>,
@@ -123,8 +123,8 @@ impl State {
         Ok(())
     }
 
-    /// Reads the rows of a prepared transaction back from the WAL. Their out-of-line values are stored again, and the
-    /// transaction owns the new copies.
+    /// Reads the rows of a prepared transaction back from the WAL. Large values are stored out of line again, and the
+    /// transaction owns these new copies.
     pub async fn read_back(&self, transaction: &Transaction) -> Result<Vec<Part>> {
         let dir = self.config.data_dir.join("wal");
         let prepared = transaction.prepared_at.borrow().clone();

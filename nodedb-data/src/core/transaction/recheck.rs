@@ -17,8 +17,8 @@ use crate::core::write::check_row;
 use crate::shard::insert::Inserts;
 use crate::shard::table::Table;
 
-/// Tracks which indexes a transaction has checked its rows against. For each table, it holds the value that
-/// [`Table::indexes_added`] had when the first row was checked.
+/// Tracks which indexes a transaction has checked its rows against. For each table, it stores the counter
+/// [`Table::indexes_added`] as of the first row check.
 #[derive(Default)]
 pub(super) struct IndexesSeen(RefCell<BTreeMap<(ShardId, CollectionId), u64>>);
 
@@ -40,8 +40,8 @@ impl Transaction {
 }
 
 impl State {
-    /// Checks a transaction's rows again before its vote. Fails if a table was dropped since they were written, or has a
-    /// new index that rejects one of them.
+    /// Checks a transaction's rows again before it votes in two-phase commit. Fails if a table has been dropped since the
+    /// rows were written, or if a newly added index rejects a row.
     pub(super) async fn recheck(&self, transaction: &Transaction, parts: &[Part]) -> Result<()> {
         for part in parts {
             if part.table.is_dropped() {

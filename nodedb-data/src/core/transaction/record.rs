@@ -29,8 +29,8 @@ pub(super) fn room_for_effects(participants: usize) -> usize {
     RECORDS_BYTES_MAX - (crate::wal::codec::RECORD_HEADER_BYTES + 2 + participants * 2 + 4)
 }
 
-/// Returns how many row changes from the start of `effects` fit into `room` bytes, but at least one. Counting stops at the
-/// first change of a large row.
+/// Returns how many of the leading `effects` fit into `room` bytes. The result is at least 1. The count ends at the first
+/// change to a row with out-of-line values.
 pub(super) fn fitting(effects: &[RowEffect], mut room: usize) -> usize {
     let fits = |effect: &&RowEffect| match room.checked_sub(effect.encoded_bytes()) {
         Some(left) => {

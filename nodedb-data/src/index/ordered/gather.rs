@@ -30,8 +30,8 @@ impl Gathered {
         self.rows.is_some()
     }
 
-    /// Collects the next key range, from `low` (inclusive) to `high` (exclusive). It adds the rows of the values that
-    /// `is_wanted` accepts.
+    /// Collects the rows of the next key range, from `low` (inclusive) to `high` (exclusive). Skips the indexed values for
+    /// which `is_wanted` returns false.
     pub(super) fn add(
         &mut self,
         values: &Values,

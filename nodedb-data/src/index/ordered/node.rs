@@ -11,13 +11,14 @@ use crate::index::codec::{Reader, ids_bytes, read_block_head};
 use crate::index::pages::Content;
 use crate::index::snapshot::malformed;
 
-/// A key in the tree of an ordered index: the order-preserving bytes of a value, and a block number or [`BEHIND`].
+/// A key in the B+tree of an ordered index. It consists of the order-preserving bytes of a value, and the number of a block
+/// of row ids (or [`BEHIND`]).
 pub(super) type Key<'a> = (&'a [u8], u32);
 
-/// A block number that makes a key sort after all real blocks of its value.
+/// A sentinel block number, larger than any real one. The key `(value, BEHIND)` sorts after all index entries for `value`.
 pub(super) const BEHIND: u32 = 1 << 16;
-/// A key that sorts before all other keys of an ordered index. Its counterpart `LAST` sorts after all real keys, whose
-/// values begin with a small tag byte.
+/// A sentinel key that sorts before all other keys of an ordered index. Its counterpart `LAST` sorts after all real keys,
+/// because every encoded value begins with a small tag byte.
 pub(super) const FIRST: Key<'static> = (&[], 0);
 pub(super) const LAST: Key<'static> = (&[u8::MAX], 0);
 
@@ -222,11 +223,11 @@ impl Leaf {
         true
     }
 
-    /// Splits a leaf with several entries into halves of about equal bytes. Returns the new right leaf and the lower bound
-    /// of its keys.
+    /// Splits a leaf with several entries into two halves of about equal size in bytes. Returns the new right leaf and the
+    /// lower bound of its keys.
     ///
-    /// If this is the tree's last leaf and `grown` is its last key, only that entry moves. This keeps leaves full under
-    /// ascending inserts.
+    /// `grown` is the key whose entry has just grown. If it is the last key of the tree's last leaf, only that entry moves.
+    /// This keeps leaves full under ascending inserts.
     pub(super) fn split(&mut self, grown: Key<'_>, is_last: bool) -> (Leaf, (Vec<u8>, u32)) {
         let last = self.node.len() - 1;
         let keep = match is_last && self.node.key(last) == grown {

@@ -127,8 +127,8 @@ impl OrderedSource {
         })
     }
 
-    /// Counts the index's rows that match the predicate. Returns `None` if the predicate lists many values, or lists
-    /// several values and a needed leaf is not in memory.
+    /// Counts the index's rows that match the predicate. Returns `None` if counting would be expensive: the predicate lists
+    /// many values, or it lists more than one and a leaf page would have to be read from disk.
     pub(super) fn count(&self, index: &Ordered) -> Step<Option<u64>> {
         let values = &index.content.values;
         let of_value = |value: &[u8]| values.count((value, 0), (value, BEHIND));

@@ -24,7 +24,7 @@ use crate::index::snapshot::{LoadedPart, SnapshotPart, malformed};
 use crate::index::step::Step;
 use crate::store::extent::BLOCK_BYTES;
 
-/// The maximum size in bytes of a leaf that has several entries.
+/// The maximum size of a B+tree leaf, in bytes. A leaf with a single entry may be larger.
 pub(super) const LEAF_BYTES: usize = BLOCK_BYTES;
 /// A branch has a leaf for so many bytes of a leaf.
 const BYTES_PER_CHILD: usize = 32;
@@ -229,8 +229,9 @@ impl Values {
         Ok(None)
     }
 
-    /// Calls `see` with each value and row that follows `after` in the given direction, until it returns false. The rows of
-    /// one value ascend in both directions. Returns true if all were visited.
+    /// Scans the index in the given direction, starting after the position `after`. Calls `see` with each value and row id
+    /// until it returns false. Rows with equal values come in ascending row id order in both directions. Returns true if
+    /// the scan reached the end.
     pub(super) fn walk(
         &self,
         direction: Direction,

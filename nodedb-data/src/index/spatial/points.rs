@@ -42,7 +42,8 @@ impl PointPage {
         self.has(row).then(|| self.rows[word][at])
     }
 
-    /// Returns the points of the 64 rows from `first` on, and a bitmask of the rows that have a point.
+    /// Returns the points of 64 consecutive rows, starting at the row id `first`. A bitmask tells which of these rows have
+    /// a point.
     #[inline]
     pub(super) fn row(&self, first: u32) -> Option<(u64, &Points)> {
         let (word, _) = split(first);

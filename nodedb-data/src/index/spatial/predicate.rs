@@ -16,13 +16,13 @@ use super::store::{LARGE, SpatialValue};
 
 /// A radius that surely holds all that geographies call touching, metres.
 const TOUCHING_M: f64 = 1e-3;
-/// The number of steps in one work unit. Spatial tests count their cost in these finer steps. One step tests one of many
-/// consecutive points against a prepared circle.
+/// The number of cost steps that make one work unit. Spatial tests are so cheap that their cost is counted in steps. One
+/// step is the cost of testing one point against a prepared circle, when many consecutive points are tested together.
 pub(super) const STEPS_PER_UNIT: u32 = 64;
-/// The cost in steps of testing one point against a prepared circle, when only a few points in its group of 64 need the
-/// test.
+/// The cost of testing one point against a prepared circle, if only a few of 64 consecutive points are tested. The unit is
+/// a step, which is 1/64 of a work unit.
 pub(super) const SCATTERED: u32 = 4;
-/// The cost in steps of testing one point on its own.
+/// The cost of testing one point on its own against a spatial predicate. The unit is a step, which is 1/64 of a work unit.
 pub(super) const SINGLE: u32 = 12;
 /// The cost of [`Predicate::prepare`], in work units.
 pub(super) const PREPARE_UNITS: u32 = 20;
@@ -68,8 +68,8 @@ pub(super) struct Predicate {
 }
 
 impl Predicate {
-    /// Creates the predicate for a spatial operation. Returns the error that row-by-row evaluation would raise for every
-    /// row, for example for a negative distance.
+    /// Creates the predicate for a spatial operation. Fails if the operation would fail for every row, for example with a
+    /// negative distance. The error is the one that row-by-row evaluation would raise.
     pub(super) fn new(op: &Op, is_geodetic: bool) -> Result<Predicate> {
         let (relation, shape) = match op {
             Op::DWithin { shape, distance } => (Relation::DWithin(*distance), shape),
@@ -163,7 +163,8 @@ impl Predicate {
         self.shape.srid()
     }
 
-    /// Prepares the predicate's circle, which makes testing many points cheaper. Returns true if this call prepared it.
+    /// Precomputes a fast point-in-circle test, if the predicate has a search circle. This makes testing many points
+    /// cheaper. Returns true if this call did the precomputation.
     pub(super) fn prepare(&mut self) -> bool {
         let Some(circle) = &mut self.circle else {
             return false;
@@ -173,8 +174,8 @@ impl Predicate {
         !was_prepared && circle.prepared().is_some()
     }
 
-    /// Returns the fast test that decides most points. Returns `None` unless the predicate only asks whether a point lies
-    /// in a circle, and that circle has been prepared.
+    /// Returns the fast point-in-circle test, which gives a definite answer for most points. Returns `None` if the
+    /// predicate is not a within-distance test, or if its circle has not been prepared.
     pub(super) fn prepared(&self) -> Option<Prepared<'_>> {
         match self.relation {
             Relation::DWithin(_) => self.circle.as_ref()?.prepared(),
@@ -187,8 +188,8 @@ impl Predicate {
         self.units
     }
 
-    /// The typical cost in steps of the exact test of one point, when many points are tested. [`STEPS_PER_UNIT`] steps make
-    /// one work unit.
+    /// Returns the typical cost of testing one point exactly, when many points are tested. The unit is a step;
+    /// [`STEPS_PER_UNIT`] steps make one work unit.
     pub(super) fn steps(&self) -> u32 {
         self.steps
     }
@@ -201,7 +202,8 @@ impl Predicate {
         }
     }
 
-    /// Tests a geometry exactly. Returns whether it matches, and the cost of the test in steps.
+    /// Tests a geometry exactly against the predicate. Returns whether it matches, and the cost of the test in steps (1/64
+    /// of a work unit).
     #[inline]
     pub(super) fn holds(&self, spatial_value: &SpatialValue<'_>) -> Result<(bool, u32)> {
         match (spatial_value, &self.circle) {

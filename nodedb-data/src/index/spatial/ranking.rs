@@ -33,7 +33,8 @@ use crate::index::top::Top;
 use crate::pace::{BLOCK_OPERATION, Turn};
 use crate::row_set::RowSet;
 
-/// If at most this many rows are allowed, a ranking measures their distances directly instead of searching the tree.
+/// The maximum number of candidate rows for which a nearest-neighbour search measures every distance directly, instead of
+/// searching the R-tree.
 pub(super) const FEW: u64 = 64;
 /// Units of looking at the geometries in a node.
 const NODE_UNITS: u32 = 12;
@@ -149,8 +150,8 @@ pub struct SpatialRanking {
     /// Rows with larger distances are not wanted.
     confined: Option<f64>,
     search: Option<Search>,
-    /// If at most this many rows are allowed, the ranking measures their distances directly instead of searching the
-    /// R-tree. It is [`FEW`], but tests lower it so that small indexes are searched too.
+    /// The maximum number of candidate rows for which the search measures every distance directly, instead of using the
+    /// R-tree. It is normally [`FEW`]. Tests lower it so that small indexes use the tree too.
     pub(super) few: u64,
 }
 

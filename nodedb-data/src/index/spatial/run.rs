@@ -61,7 +61,7 @@ impl Content for Vec<Entry> {
     }
 }
 
-/// The entries of one leaf node of a packed R-tree. It keeps their page in memory.
+/// A handle to the entries of one leaf node of a packed R-tree. The handle keeps the page with those entries in memory.
 pub(super) struct Leaf(Rc<Vec<Entry>>, Range<usize>);
 
 impl Deref for Leaf {
@@ -85,14 +85,15 @@ pub(super) struct Run {
     id: u64,
     pages: PageList,
     len: usize,
-    /// The rows whose entry in this run still describes their current geometry.
+    /// The rows whose entries in this packed R-tree are current: the row has not been deleted or given another geometry
+    /// since.
     pub(super) live: RefCell<RowSet>,
     /// The lowest first; the highest has one node.
     levels: Vec<Vec<Bounds>>,
 }
 
 impl Run {
-    /// The number of entries, including stale entries.
+    /// Returns the number of entries in the packed R-tree, including stale entries of changed or deleted rows.
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -124,9 +125,11 @@ impl Run {
         })
     }
 
-    /// Takes one step of an R-tree search, at the leaf that begins at entry `at`. Returns that leaf, and the entry at which
-    /// the search continues. The leaf is `None` if `meets` rejects its bounds, or the bounds of an ancestor node that also
-    /// begins at `at`.
+    /// Advances an R-tree search that has reached the leaf beginning at entry `at`. Returns that leaf, and the entry at
+    /// which the search continues.
+    ///
+    /// The leaf is `None` if it is skipped. That happens if `meets` rejects the leaf's bounds, or those of an ancestor node
+    /// whose first leaf it is.
     pub(super) fn step(
         &self,
         at: usize,
@@ -234,7 +237,7 @@ impl Builder {
         *len += entries;
     }
 
-    /// Reads the description of the run's next page from a snapshot.
+    /// Reads the description of the packed R-tree's next page from an index snapshot.
     pub(super) fn read_page(&mut self, reader: &mut Reader<'_>) -> Result<()> {
         self.run.pages.adopt(reader)?;
         let entries = usize::from(reader.u16()?);
@@ -250,7 +253,7 @@ impl Builder {
         Ok(())
     }
 
-    /// Returns the finished run, or `None` if it has no entries.
+    /// Returns the finished packed R-tree, or `None` if it has no entries.
     pub(super) fn finish(mut self, id: u64, live: RowSet) -> Option<Rc<Run>> {
         self.end_page();
         self.run.levels.iter_mut().for_each(Vec::shrink_to_fit);

@@ -24,7 +24,7 @@ use crate::index::{Estimate, Truth};
 use crate::pace::{BLOCK_OPERATION, Budget};
 use crate::row_set::{BlockBuilder, BlockSet, RowSet, RowSetBuilder};
 
-/// A spatial predicate is prepared for fast point tests only if at least this many rows of a block must be tested.
+/// The minimum number of rows to test in one block for which a spatial predicate precomputes its fast point test.
 pub(super) const PREPARE_MIN: usize = 300;
 /// The number of rows that are tested between two checks of the turn's budget.
 pub(super) const PIECE: usize = 256;
@@ -44,9 +44,10 @@ pub struct SpatialSource {
     proposals: Candidates,
     /// The block that is not answered yet.
     asking: Option<BlockCheck>,
-    /// The predicate is prepared for fast point tests only if at least this many rows must be tested. It is normally
-    /// [`PREPARE_MIN`]. Tests lower both this field and `piece` (normally [`PIECE`]), so that small blocks run the same
-    /// code.
+    /// The minimum number of rows to test for which the predicate precomputes its fast point test. It is normally
+    /// [`PREPARE_MIN`].
+    ///
+    /// Tests lower this field and `piece` (normally [`PIECE`]), so that small blocks run the same code as large ones.
     pub(super) prepare_min: usize,
     pub(super) piece: usize,
 }

@@ -100,7 +100,7 @@ impl StoredValue {
     }
 }
 
-/// The number of parts that the geometry store writes to an index snapshot.
+/// The number of parts that a spatial index's geometry store takes up in an index snapshot.
 pub(super) const PARTS: usize = 4;
 
 pub(super) struct Store {
@@ -148,7 +148,8 @@ impl Store {
         Ok(point.map(|point| StoredValue::Point(point, self.system_of(surrogate))))
     }
 
-    /// Returns the page with the points of the chunk that contains the row, if the chunk has one.
+    /// Returns the page that stores the points of this row's chunk (1,024 consecutive row ids), or `None` if the chunk has
+    /// no such page.
     pub(super) fn points(&self, surrogate: u32) -> Step<Option<Rc<PointPage>>> {
         self.points
             .get(chunk_of(surrogate))
@@ -281,7 +282,7 @@ impl Store {
         self.shaped.block(block).is_some()
     }
 
-    /// Returns the first row after `after` that the store knows, whether it has a geometry or NULL.
+    /// Returns the first row id after `after` that is in the spatial index, including rows whose geometry is NULL.
     pub(super) fn next_after(&self, after: Option<u32>) -> Option<u32> {
         self.systems
             .values()
@@ -304,8 +305,8 @@ impl Store {
         self.block(block, |_| true)
     }
 
-    /// Returns the rows of a block that need an individual test when the query shape has this SRID. Rows with a different
-    /// SRID are an example.
+    /// Returns the rows of a block that must be tested one by one against a query shape with this SRID. These are rows with
+    /// a different SRID, rows whose test may fail, and rows whose bounding box is of no use.
     pub(super) fn single(&self, block: u16, srid: i32) -> BlockSet {
         let mut rows = self.block(block, |system| system != srid);
         if let Some(odd) = self.odd.block(block) {
@@ -355,7 +356,8 @@ impl Store {
         ]
     }
 
-    /// Loads one part of the store from a snapshot. `sets` keeps the partly read content between turns.
+    /// Loads one part of the geometry store from an index snapshot. Loading may take several turns, and `sets` holds the
+    /// row sets read so far.
     pub(super) fn load(
         &mut self,
         part: &mut LoadedPart<'_>,

@@ -19,8 +19,8 @@ use crate::index::step::{Step, pay};
 use crate::pace::Budget;
 use crate::row_set::RowSet;
 
-/// The maximum number of entries in the R-tree's unsorted tail. A full tail is sorted and packed into a run. The limit
-/// keeps that sort short enough for a commit.
+/// The maximum number of new, unsorted entries (the tail) that the R-tree buffers. A full tail is sorted and becomes a
+/// packed R-tree. The limit keeps that sort short enough to run during a commit.
 pub(super) const TAIL_MAX: usize = 512;
 /// Runs of one size that are merged; up to twice as many where more are waiting.
 const MERGE_RUNS: usize = 4;
@@ -77,7 +77,7 @@ impl Tree {
         }
     }
 
-    /// The entries of the tail that are not stale.
+    /// Returns the R-tree's newest, unsorted entries (its tail), leaving out stale entries of changed or deleted rows.
     pub(super) fn live_tail(&self) -> Vec<Entry> {
         let mut left = self.tail_rows.clone();
         let mut live: Vec<Entry> = self
@@ -101,12 +101,14 @@ impl Tree {
         self.runs.extend(builder.finish(self.pages.part_id(), live));
     }
 
-    /// Returns the current runs and a copy of the tail's entries.
+    /// Returns the current contents of the index: its packed R-trees (runs), and a copy of its newest, unsorted entries
+    /// (the tail).
     pub(super) fn snapshot(&self) -> (Vec<Rc<Run>>, Vec<Entry>) {
         (self.runs.clone(), self.tail.clone())
     }
 
-    /// Returns the tree's snapshot parts: the tail, the live rows of all runs, and then the runs.
+    /// Returns the R-tree's parts of an index snapshot. They hold, in order: the unsorted new entries (the tail), the sets
+    /// of live rows of all packed R-trees (runs), and each run.
     pub(super) fn save(&mut self) -> Vec<SnapshotPart> {
         let [tail_id, live_id] = *self
             .ids
@@ -121,8 +123,8 @@ impl Tree {
         parts
     }
 
-    /// Loads the tree's snapshot part with this `number`. Part 1 has the live rows of the runs, and `live` keeps them until
-    /// the runs are loaded.
+    /// Loads one of the R-tree's parts from an index snapshot. `number` is its position among those parts. Part 1 has the
+    /// live rows of the packed R-trees, and `live` holds these sets until the trees themselves are loaded.
     pub(super) fn load(
         &mut self,
         number: usize,
@@ -152,7 +154,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Merges the tree's packed runs in steps, until no more runs need merging.
+    /// Merges the index's packed R-trees (runs) in steps, until no more of them need merging.
     pub(super) fn work(&mut self, budget: &Budget) -> Step<()> {
         loop {
             if self.merge.is_none() {
@@ -290,11 +292,12 @@ impl Merge {
     }
 }
 
-/// A search for the R-tree entries whose bounds intersect a query. It may take several turns.
+/// A search for the R-tree entries whose bounds intersect a query. It may take several turns, and finds every matching row
+/// whose geometry does not change meanwhile.
 ///
-/// It finds an entry for every row whose geometry does not change during the search. It first reads the tail (the newest,
-/// unsorted entries), and then the packed runs that exist at that point. If the tail is packed in the meantime, the search
-/// reads the resulting run. The new tail then holds only entries that are newer than the search.
+/// The search first reads the newest, unsorted entries (the tail), and then the packed R-trees that exist at that point. If
+/// the tail is packed while it is being read, the search finds its entries in the resulting tree. The new tail holds only
+/// entries added after the search began.
 pub(super) enum Walk {
     Start,
     Tail {

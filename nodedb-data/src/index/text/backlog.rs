@@ -51,7 +51,7 @@ enum Task {
     Link(Linking),
 }
 
-/// A queued change of the full-text index whose processing has not begun.
+/// A row change that is queued for the full-text index and has not been processed yet.
 pub(super) enum Change {
     Remove(u32),
     PutNull(u32),
@@ -65,7 +65,7 @@ struct Unlinking {
     at: usize,
 }
 
-/// The texts of a row, one per column; empty for NULL.
+/// The texts of a row's indexed columns, one for each column. NULL is represented by an empty text.
 pub(super) type Columns = Rc<[Box<str>]>;
 
 /// A text that is being read.
@@ -166,8 +166,8 @@ impl Backlog {
         self.tasks.push_back(Task::Read(reading));
     }
 
-    /// Discards the progress of the current change, so that it is applied again from the start. The index's tail (its
-    /// in-memory part) must be sealed, because it may hold postings of the half-indexed row.
+    /// Discards the progress of the row change that is being indexed, so that it starts again from the beginning. The tail
+    /// (the writable part of the full-text index) must be sealed, because it may hold postings of the half-indexed row.
     pub(super) fn restart(&mut self) {
         let again = match self.tasks.pop_front() {
             None | Some(Task::Unlink(_)) => return,

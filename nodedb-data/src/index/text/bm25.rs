@@ -27,8 +27,8 @@ pub(super) struct Weights {
     unit: f64,
 }
 
-/// One term's part of a score, as `limit · f / (f + base + slope · length)` for a stored frequency f.
-/// It differs from the exact part by rounding, and serves for bounds only.
+/// An approximation of one term's contribution to a BM25 score, used only to compute bounds. For a stored term frequency
+/// `f`, it is `limit · f / (f + base + slope · length)`. It differs from the exact contribution only by rounding.
 #[derive(Clone, Copy)]
 pub(super) struct Curve {
     limit: f64,
@@ -90,8 +90,8 @@ impl Curve {
         self.limit * frequency / (frequency + self.base + self.slope * f64::from(length))
     }
 
-    /// Returns an upper bound of the term's BM25 score. It holds for postings whose frequency is at most `frequency`, and
-    /// whose document length divided by frequency is at least `ratio`.
+    /// Returns an upper bound of the term's BM25 score over a group of postings. `frequency` is the highest term frequency
+    /// in the group, and `ratio` is the lowest ratio of document length to term frequency.
     #[inline]
     pub(super) fn bound(&self, (frequency, ratio): (f64, f64)) -> f64 {
         self.limit * frequency / (frequency + self.base + self.slope * ratio * frequency)

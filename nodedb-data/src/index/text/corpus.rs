@@ -25,13 +25,13 @@ use crate::index::step::{Step, pay};
 use crate::pace::Budget;
 use crate::row_set::RowSet;
 
-/// The tuning limits of a full-text index: the size of its in-memory tail, the merging of its sorted runs, and the work of
-/// one write.
+/// The tuning limits of a full-text index. They control the size of its writable in-memory part (the tail), the merging of
+/// its sorted runs, and the work spent on one write.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     pub(super) tail_documents: usize,
     pub(super) page_bytes: usize,
-    /// This many runs of similar size are merged into one.
+    /// The number of sorted runs of similar size that are merged into one.
     pub(super) fan_in: usize,
     /// The work units that `apply` may spend on one row. The rest of the row's work then waits in the backlog.
     pub(super) apply_units: u32,
@@ -101,7 +101,8 @@ impl Corpus {
         }
     }
 
-    /// Rows with a document.
+    /// Returns the rows that have a document in the full-text index: those with at least one indexed column that is not
+    /// NULL.
     pub(super) fn documents(&self) -> &RowSet {
         &self.documents
     }
@@ -124,7 +125,8 @@ impl Corpus {
         parts.filter(|part| !part.live.borrow().is_empty())
     }
 
-    /// Returns the sealed parts of the index, which are all parts except the tail.
+    /// Returns the sealed parts of the full-text index. These are all parts except the last (the tail), which takes new
+    /// documents.
     pub(super) fn sealed(&self) -> &[Rc<Part>] {
         &self.parts[..self.parts.len() - 1]
     }
@@ -146,8 +148,8 @@ impl Corpus {
         self.nulls.insert(surrogate);
     }
 
-    /// Adds a row's document to the tail (the writable part of the full-text index). The postings of the document's tokens
-    /// must already be there.
+    /// Adds a row's document to the tail (the writable part of the full-text index). The caller must have added the
+    /// postings of the document's tokens first.
     pub(super) fn put(&mut self, surrogate: u32, document: Box<[u8]>) {
         self.length += u64::from(Document::new(&document).length());
         self.documents.insert(surrogate);
@@ -180,7 +182,7 @@ impl Corpus {
     }
 
     /// Removes a row from the full-text index, if it is there. Returns the row's document if it was in the tail (the
-    /// writable part). The caller must then unlink the document's tokens from the row.
+    /// writable part). The caller must then remove the row from the postings of that document's tokens.
     pub(super) fn remove(&mut self, surrogate: u32) -> Step<Option<Box<[u8]>>> {
         if self.nulls.remove(surrogate) {
             self.sets_id = None;
@@ -199,8 +201,8 @@ impl Corpus {
         Ok(self.tail().take(surrogate))
     }
 
-    /// Seals the tail (the writable part of the index) and starts a new one. Does nothing if the tail is empty. A
-    /// half-applied change must be restarted afterwards.
+    /// Closes the writable part of the full-text index (the tail) to new documents, and starts a new one. Does nothing if
+    /// the tail is empty. If a row was only half indexed, the caller must restart its indexing afterwards.
     pub(super) fn seal(&mut self) {
         if !self.tail().is_empty() {
             self.parts.push(new_tail(&self.pages));
@@ -208,7 +210,8 @@ impl Corpus {
         }
     }
 
-    /// The number of sealed tails that are not converted to runs yet.
+    /// Returns the number of sealed tails: in-memory parts of the full-text index that take no more documents and are
+    /// waiting to be converted to sorted runs.
     pub(super) fn sealed_tails(&self) -> usize {
         self.sealed().iter().filter(|part| !part.is_run()).count()
     }
@@ -226,7 +229,8 @@ impl Corpus {
         Ok(())
     }
 
-    /// Does all pending maintenance, in steps: converts sealed tails to runs, and merges runs.
+    /// Does all pending maintenance of the full-text index, in steps. It converts sealed in-memory parts (tails) to sorted
+    /// runs, and merges runs.
     pub(super) fn work(&mut self, budget: &Budget) -> Step<()> {
         self.flush(budget)?;
         loop {
@@ -295,8 +299,8 @@ impl Corpus {
         self.sets_id = None;
     }
 
-    /// Returns the snapshot part that stores the index's row sets. Set 0 has the rows without a document. Each further set
-    /// has the live rows of one sealed part of the index, in order.
+    /// Returns the snapshot part that stores the full-text index's row sets. Set 0 has the rows whose indexed columns are
+    /// all NULL. It is followed by one set of live rows for each sealed (read-only) part of the index, in order.
     pub(super) fn saved_sets(&mut self) -> SnapshotPart {
         let id = *self.sets_id.get_or_insert_with(|| self.pages.part_id());
         let live: Vec<_> = self
@@ -320,20 +324,21 @@ impl Corpus {
         };
     }
 
-    /// Adds a sealed part that was loaded from a snapshot.
+    /// Adds a sealed (read-only) part to the full-text index, after the part was loaded from a snapshot.
     pub(super) fn restore_part(&mut self, part: Rc<Part>) {
         self.documents.union(&part.live.borrow());
         self.parts.insert(self.sealed().len(), part);
     }
 
-    /// Retires all parts so that they can be freed, and abandons running merges. Call it only when the index will never be
-    /// read again.
+    /// Marks all parts of the full-text index to be freed, and abandons running merges. Call it only when the index will
+    /// never be read again.
     pub(super) fn retire_all(&mut self) {
         (self.merge, self.flush) = (None, None);
         self.retired.append(&mut self.parts);
     }
 
-    /// Frees the retired parts of the full-text index, in steps. It skips parts that a reader or a checkpoint still holds.
+    /// Frees the parts of the full-text index that are no longer in use, in steps. It skips parts that a reader or a
+    /// checkpoint still holds.
     pub(super) fn dismantle(&mut self, budget: &Budget) -> Step<()> {
         while let Some(at) = self
             .retired

@@ -18,7 +18,7 @@ use nodedb_bridge::op::text::analyze::Analyzer;
 const HEADER: usize = 8;
 const WIDE: u32 = 1 << 31;
 
-/// An encoded document, read in place.
+/// An encoded document of the full-text index, read in place. It holds one row's tokens and their positions.
 #[derive(Clone, Copy)]
 pub(super) struct Document<'a> {
     length: u32,
@@ -62,8 +62,8 @@ impl<'a> Document<'a> {
         }
     }
 
-    /// Validates untrusted bytes as a document. Returns `None` if [`Encoder`] could not have written them for a dictionary
-    /// of `tokens` tokens.
+    /// Validates untrusted bytes as an encoded full-text document. `tokens` is the number of tokens in the dictionary.
+    /// Returns `None` if [`Encoder`] could not have written these bytes.
     pub(super) fn check(bytes: &'a [u8], tokens: u32) -> Option<Document<'a>> {
         let (count, _) = bytes.split_at_checked(HEADER)?;
         let count = word(count, 0);
@@ -142,7 +142,7 @@ impl<'a> Document<'a> {
         sum
     }
 
-    /// Adds the positions of a token, ascending, to `to`.
+    /// Appends the positions of the token at index `at` to `to`, in ascending order.
     pub(super) fn positions(&self, at: usize, to: &mut Vec<u32>) {
         self.each_position(at, |position| to.push(position));
     }

@@ -67,8 +67,8 @@ fn posting_hash(stem: u32, posting: Posting) -> u64 {
     xxh3_64_with_seed(numbers.as_flattened(), u64::from(posting.row))
 }
 
-/// Returns the hash of all index entries that a row with these column texts must have. A NULL column is an empty text, and
-/// `columns` is `None` if all columns are NULL.
+/// Returns the hash of the full-text index entries that a row should have. `columns` has the text of each indexed column,
+/// with an empty text for NULL. It is `None` if all columns are NULL.
 pub(super) fn row_hash(surrogate: u32, columns: Option<&[&str]>, analyzer: &Analyzer) -> u64 {
     let Some(columns) = columns else {
         return xxh3_64_with_seed(NULL, u64::from(surrogate));
@@ -119,7 +119,7 @@ pub(super) fn row_hash(surrogate: u32, columns: Option<&[&str]>, analyzer: &Anal
         .fold(length_hash(surrogate, length), |sum, hash| sum ^ hash)
 }
 
-/// The position of the hash scan that `CHECK COLLECTION` runs over the entries of a full-text index.
+/// The progress of `CHECK COLLECTION` while it hashes the entries of a full-text index.
 #[derive(Default)]
 pub struct TextHashScan {
     /// The last row whose columns are all NULL that was hashed.

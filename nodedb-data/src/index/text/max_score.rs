@@ -42,7 +42,7 @@ const LOOKUPS_PER_PAYMENT: u32 = 128;
 
 type Bits = [u64; WINDOW_ROWS / 64];
 
-/// The best rows so far.
+/// Collects the highest-scoring rows that a full-text ranking has found so far.
 pub(super) struct Best {
     /// The best rows so far. Their scores are negated, because `Top` keeps the smallest.
     pub(super) top: Top,
@@ -77,7 +77,8 @@ impl Best {
     }
 }
 
-/// The inputs of a MaxScore ranking: the terms, their weights and the allowed rows.
+/// The inputs of a top-k full-text ranking with the MaxScore algorithm: the search terms, their weights and the rows that
+/// may be returned.
 pub(super) struct Request<'a> {
     /// The [key prefixes](postings::key_prefix) under which the postings of the scored terms are stored.
     pub(super) keys: &'a [Vec<u8>],

@@ -71,7 +71,7 @@ impl Merge {
         }
     }
 
-    /// Continues the merge until the new run is complete.
+    /// Continues to merge parts of the full-text index until the new sorted run is complete.
     pub(super) fn advance(&mut self, budget: &Budget) -> Step<()> {
         while let Some(kind) = self.kind {
             for input in self.inputs.iter_mut().filter(|input| input.is_taken) {
@@ -196,7 +196,7 @@ impl Merge {
         (inputs, Part::new(id, Body::Run(Box::new(self.run)), live))
     }
 
-    /// The bytes of memory that the merge uses outside its pages.
+    /// The memory in bytes that the merge uses, not counting its pages in the buffer pool.
     pub(super) fn bytes(&self) -> usize {
         self.run.bytes()
             + self

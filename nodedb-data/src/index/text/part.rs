@@ -26,10 +26,10 @@ const FIND_UNITS: u32 = 3;
 const POSTING_BYTES: usize = 5;
 
 pub(super) struct Part {
-    /// The id of this part in index snapshots.
+    /// The id under which index snapshots store this part of the full-text index.
     pub(super) id: u64,
     pub(super) body: Body,
-    /// The rows whose current document is in this part.
+    /// The rows whose current document is stored in this part of the full-text index.
     pub(super) live: RefCell<RowSet>,
 }
 
@@ -66,7 +66,7 @@ impl Part {
         }
     }
 
-    /// The number of documents in this part, including dead documents.
+    /// The number of documents in this part of the full-text index, including those of deleted or changed rows.
     pub(super) fn documents(&self) -> u64 {
         match &self.body {
             Body::Tail(tail) => tail.borrow().documents.len() as u64,
@@ -74,9 +74,10 @@ impl Part {
         }
     }
 
-    /// Whether this part's postings may refer to rows that are not live in it. In a tail this is always possible, because a
-    /// row may be half indexed. In a sorted run it is possible only if some documents are dead, because its postings are
-    /// written after its documents and refer to no other rows.
+    /// Whether the postings in this part of the full-text index may refer to dead (deleted or changed) rows.
+    ///
+    /// It is always true for the in-memory tail, where a row may be half indexed. For a sorted run it is true only if the
+    /// run has dead documents. A run's postings are written after its documents, so they refer to no other rows.
     pub(super) fn may_have_dead_rows(&self) -> bool {
         !self.is_run() || self.documents() != self.live.borrow().len()
     }
@@ -93,7 +94,7 @@ impl Part {
         }
     }
 
-    /// The cost in work units of a call of [`Part::postings`] that returned `found`.
+    /// The cost in work units of a [`Part::postings`] lookup. `found` is the result of that lookup.
     pub(super) fn postings_units(&self, found: Option<&Record>) -> u32 {
         match found.filter(|_| !self.is_run()) {
             Some(made) => FIND_UNITS + postings::units(made.value().len() / POSTING_BYTES),
@@ -175,8 +176,10 @@ impl Part {
         Ok(seen.ok_or_else(|| malformed("a live row has no document"))?)
     }
 
-    /// Returns the record that follows `record` in the part's table `kind`, or the first record if `record` is `None`. An
-    /// in-memory tail has no tables, so it builds the record on demand, with its own token ids.
+    /// Returns the next record after `record` in one of this index part's tables, or the first record if `record` is
+    /// `None`. `kind` selects the table.
+    ///
+    /// The in-memory tail has no tables, so it builds each record on demand, using the tail's own token ids.
     pub(super) fn after(&self, kind: Kind, record: Option<&Record>) -> Step<Option<Record>> {
         match &self.body {
             Body::Run(run) => run.table(kind).after(record),
@@ -188,7 +191,7 @@ impl Part {
         }
     }
 
-    /// The bytes of memory that the part uses outside its pages.
+    /// The memory in bytes that this part of the full-text index uses, not counting its pages in the buffer pool.
     pub(super) fn bytes(&self) -> usize {
         let body = match &self.body {
             Body::Tail(tail) => tail.borrow().bytes(),

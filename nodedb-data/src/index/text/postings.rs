@@ -22,7 +22,7 @@ use crate::row_set::RowSet;
 
 const WINDOW_BITS: u32 = 14;
 pub(super) const WINDOW_ROWS: usize = 1 << WINDOW_BITS;
-/// The number of postings in a block. A 64-bit word has one bit for each.
+/// The number of postings in a block. It is 64, so that a bitmask of a block's postings fits into one `u64`.
 pub(super) const BLOCK: usize = 64;
 const WIDE: u32 = 1 << 31;
 /// Postings that are copied, counted or encoded for a unit.
@@ -59,8 +59,8 @@ pub(super) fn key(prefix: &[u8], first: u32) -> Vec<u8> {
     [prefix, &(first >> WINDOW_BITS).to_be_bytes()].concat()
 }
 
-/// Splits the key of a postings record in two. Returns the stem's key, as the table of stems uses it, and the first row id
-/// that the record covers.
+/// Splits the key of a postings record into the stem's key and the first row id that the record covers. The stem's key has
+/// the same form as in the table of stems.
 pub(super) fn split_key(key: &[u8]) -> (&[u8], u32) {
     match key.split_last_chunk() {
         Some(([stem @ .., _], window)) => (stem, u32::from_be_bytes(*window) << WINDOW_BITS),
@@ -80,8 +80,8 @@ pub(super) fn combine(postings: &mut Vec<Posting>) {
     });
 }
 
-/// Encodes postings as the value of a record and appends it to `out`. They must ascend by row and lie in one window (the
-/// range of row ids that a record covers). An empty list appends nothing.
+/// Encodes a list of postings and appends it to `out` as the value of one record. The postings must be sorted by row, and
+/// must all lie in the range of row ids that the record covers. An empty list appends nothing.
 pub(super) fn encode(postings: &[Posting], out: &mut Vec<u8>) {
     if postings.is_empty() {
         return;
@@ -171,7 +171,7 @@ impl<'a> List<'a> {
         self.blocks.len()
     }
 
-    /// Returns the row of the last posting in a block, as an offset from the first row id of the list's window.
+    /// Returns the row of a block's last posting. The row is given as an offset from the first row id that the list covers.
     #[inline]
     pub(super) fn last(&self, block: usize) -> u16 {
         let [low, high, ..] = self.blocks[block];
@@ -204,8 +204,8 @@ impl<'a> List<'a> {
         }
     }
 
-    /// Searches a block for the posting of the row at `offset` in the window. Returns its position in the list, or `None`
-    /// if the block does not have it.
+    /// Searches a block for a row's posting. `offset` is the row id relative to the first row id that the list covers.
+    /// Returns the posting's position in the list, or `None` if the block does not have it.
     #[inline]
     pub(super) fn find(&self, block: usize, offset: u16) -> Option<usize> {
         let offsets = &self.offsets[block * BLOCK..self.len().min((block + 1) * BLOCK)];

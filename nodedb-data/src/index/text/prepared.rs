@@ -17,8 +17,8 @@ pub(super) struct Prepared {
     pub(super) written: Arc<Query>,
     pub(super) compiled: Compiled,
     pub(super) analyzer: Rc<Analyzer>,
-    /// The [key prefixes](postings::key_prefix) of the scored terms. `None` if the frequency of any of these terms cannot
-    /// be read from postings.
+    /// The [key prefixes](postings::key_prefix) under which the postings of the query's scored terms are stored. It is
+    /// `None` if the postings do not have the frequencies of every such term.
     pub(super) keys: Option<Vec<Vec<u8>>>,
 }
 
@@ -44,8 +44,8 @@ impl Prepared {
         })
     }
 
-    /// Returns whether a matching row needs any or all of the scored terms. Returns `None` unless the query is a plain OR
-    /// or a plain AND of terms that are ranked from postings.
+    /// Returns whether a row must contain any or all of the scored terms to match the full-text query. Returns `None` if
+    /// the query is not a plain OR or AND of terms, or if it cannot be ranked from the postings alone.
     pub(super) fn required(&self) -> Option<Required> {
         fn is_only(required: Required, node: &Node) -> bool {
             match (node, required) {

@@ -26,7 +26,7 @@ use crate::row_set::{BlockSet, RowSet};
 /// Units for finding one term in a document.
 const TERM_UNITS: u32 = 1;
 
-/// A prepared `bm25_score`.
+/// The state of a `bm25_score` ranking that has been prepared for one full-text index.
 pub struct TextRanking {
     query: Rc<Prepared>,
     weights: Option<Weights>,
@@ -73,8 +73,8 @@ impl TextRanking {
         })
     }
 
-    /// Tries to push `condition` into the ranking, so that the ranking skips rows that do not match and no row set is
-    /// needed. Returns true if it succeeded.
+    /// Tries to push the full-text filter `condition` down into the ranking. The ranking then skips non-matching rows
+    /// itself, so the caller need not compute the set of matching rows. Returns true if it succeeded.
     pub(super) fn restrict(&mut self, condition: &Prepared) -> bool {
         let is_same = self.query.written == condition.written;
         let required = self.query.required().filter(|_| is_same);
@@ -108,8 +108,8 @@ impl TextRanking {
         }
     }
 
-    /// Counts this shard's documents, its tokens, and the documents that contain each scored term. If `of` is given, only
-    /// its rows are counted.
+    /// Computes this shard's BM25 statistics: the number of documents, the number of tokens, and the document frequency of
+    /// each scored term. If `of` is given, only the rows in that set are counted.
     pub(super) fn statistics(
         &mut self,
         corpus: &Corpus,

@@ -10,7 +10,8 @@ const MANY_MIN: usize = 4;
 #[derive(Clone, Debug)]
 pub(super) enum Rows {
     One(Posting),
-    /// A list of postings, sorted by row. A tail has few documents, so inserting in the middle is cheap.
+    /// The token has several postings, sorted by row. Inserting in the middle is cheap, because the in-memory tail of the
+    /// index has few documents.
     Many(Vec<Posting>),
 }
 
@@ -100,7 +101,8 @@ impl Rows {
         postings::units(self.all().len() / 4)
     }
 
-    /// Appends the rows to `out`, in the format of a run's table of tokens.
+    /// Encodes the rows that contain this token and appends them to `out`, in the format that a sorted run's token table
+    /// uses.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         for (block, ids) in self.blocks() {
             write_block(block, &ids, out);

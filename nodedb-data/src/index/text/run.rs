@@ -42,8 +42,9 @@ impl Run {
         &mut self.0[kind as usize]
     }
 
-    /// Appends the snapshot entry of one page to `out`: the table number (1 byte) and the page's description. `at` numbers
-    /// the pages across all tables of the run. Returns false if `at` is past the last page.
+    /// Appends the index snapshot's entry for page `at` to `out`: the number of the page's table (1 byte) and the page's
+    /// description. Pages are numbered consecutively across all tables of the sorted run. Returns false if `at` is past the
+    /// last page.
     pub(super) fn write_page(&self, mut at: usize, out: &mut Vec<u8>) -> bool {
         for (kind, table) in (0..).zip(&self.0) {
             if at < table.pages() {
@@ -63,7 +64,7 @@ impl Run {
             .read_page(reader)
     }
 
-    /// The bytes of memory that the run uses outside its pages.
+    /// The memory in bytes that the sorted run uses, not counting its pages in the buffer pool.
     pub(super) fn bytes(&self) -> usize {
         self.0.iter().map(Table::bytes).sum()
     }
@@ -79,7 +80,8 @@ pub(super) fn row_of(key: &[u8]) -> u32 {
     key.first_chunk().map_or(0, |row| u32::from_be_bytes(*row))
 }
 
-/// Decodes the rows in the value of a token's record, and adds those that are in `live` to `to`.
+/// Decodes the list of rows that contain a token, and adds the live ones to `to`. `value` is the value of the token's
+/// record.
 pub(super) fn add_rows(value: &[u8], live: &RowSet, to: &mut RowSet) -> Result<()> {
     let mut reader = Reader::new(value);
     while !reader.is_at_end() {

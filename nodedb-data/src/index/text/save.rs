@@ -13,8 +13,8 @@ use super::tail::Tail;
 use crate::index::pages::Pages;
 use crate::index::snapshot::{IndexSnapshot, SnapshotPart};
 
-/// The format version of full-text index snapshots. Runs store tokens and stems, so a change to an analyzer, a stemmer or a
-/// list of stop words needs a new version.
+/// The format version of full-text index snapshots. It must change whenever an analyzer, a stemmer or a list of stop words
+/// changes, because the index stores the tokens and stems that they produce.
 pub(super) const VERSION: u16 = 4;
 
 pub(super) const SEALED: u8 = 0;

@@ -21,7 +21,7 @@ pub(super) struct Head<'a> {
     text: &'a str,
 }
 
-/// The common key of [`Sorted`] and [`Head`], which orders both by their texts.
+/// The trait through which [`Sorted`] and [`Head`] keys are compared with each other. Both are ordered by their texts.
 pub(super) trait SortKey {
     fn place(&self) -> Head<'_>;
 }

@@ -32,7 +32,7 @@ const FUZZY_UNITS: u64 = 2000;
 /// Above this many leaves the next block is not looked for leaf by leaf.
 const LEAVES_MAX: usize = 64;
 
-/// A prepared `text_match`.
+/// The state of a `text_match` predicate that has been prepared for one full-text index.
 pub struct TextSource {
     pub(super) query: Rc<Prepared>,
     terms: Terms,

@@ -28,7 +28,7 @@ pub(super) struct Counting {
     parts: Option<Vec<Rc<Part>>>,
     part: usize,
     record: Option<Record>,
-    /// The number of documents counted so far among the rows of the set.
+    /// The number of documents that have been counted so far, when the statistics are restricted to a set of rows.
     pub(super) documents: u64,
     pub(super) tokens: u64,
     row: Option<u32>,
@@ -70,7 +70,8 @@ impl Counting {
         Ok(())
     }
 
-    /// Counts the rows in `term` as the document frequency of the next term. If `of` is given, only its rows are counted.
+    /// Records the document frequency of the query's next term. `term` is the set of rows that contain it. If `of` is
+    /// given, only rows that are also in `of` are counted.
     pub(super) fn add_term(
         &mut self,
         term: &RowSet,

@@ -12,14 +12,15 @@ use xxhash_rust::xxh3::xxh3_64;
 #[derive(Default)]
 pub(super) struct Stems(BTreeMap<(u64, Box<str>), Vec<u32>>);
 
-/// Returns the key of a stem in a run: its hash, then its text. These keys sort in the same order as the stems in
-/// [`Stems`].
+/// Returns the key under which a sorted run stores a stem: the stem's hash followed by its text. These keys sort in the
+/// same order as the stems in [`Stems`].
 pub(super) fn key(stem: &str) -> Vec<u8> {
     [&xxh3_64(stem.as_bytes()).to_be_bytes(), stem.as_bytes()].concat()
 }
 
 impl Stems {
-    /// Returns the stem that follows the one with this [`key`], or the first stem, together with its token ids.
+    /// Returns the next stem after the given [`key`], together with its token ids. Returns the first stem if no key is
+    /// given.
     pub(super) fn after(&self, key: Option<&[u8]>) -> Option<(&str, &[u32])> {
         let from = match key.and_then(<[u8]>::split_first_chunk) {
             Some((hash, stem)) => Bound::Excluded((
@@ -63,7 +64,7 @@ impl Stems {
         }
     }
 
-    /// Drops one of the stems; false when there is none.
+    /// Removes one stem from the map. Returns false if the map was empty.
     pub(super) fn drop_one(&mut self) -> bool {
         self.0.pop_first().is_some()
     }

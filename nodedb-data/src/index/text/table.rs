@@ -140,8 +140,8 @@ impl Record {
         }
     }
 
-    /// Searches the current page for `key`, from this record onwards, and moves to the record that has it. Returns whether
-    /// the key was found.
+    /// Moves this record forward to the one with `key`, searching only the rest of the current page. Returns whether the
+    /// key was found.
     pub(super) fn advance_to(&mut self, key: &[u8]) -> bool {
         let (page, wanted) = (&self.page, head(key));
         let mut behind = self.at..page.heads.len();
@@ -191,8 +191,8 @@ impl Table {
         self.len
     }
 
-    /// Appends a record, whose key must be greater than all earlier keys. A page with several records has at most
-    /// `page_bytes` bytes.
+    /// Appends a record to the sorted table. Its key must be greater than all earlier keys. `page_bytes` is the maximum
+    /// size of a page that holds more than one record.
     pub(super) fn push(&mut self, key: &[u8], mut value: &[u8], page_bytes: usize) {
         let used = 4 + self.open.bytes.len() + 4 * self.open.ends.len();
         if used + RECORD_BYTES + key.len() + value.len() > page_bytes {
@@ -365,7 +365,7 @@ impl Table {
         Ok(())
     }
 
-    /// The bytes of memory that the table uses outside its pages.
+    /// The memory in bytes that the sorted table uses, not counting its pages in the buffer pool.
     pub(super) fn bytes(&self) -> usize {
         self.first_keys.memory() + self.open.memory() + 8 * self.first_numbers.capacity()
     }

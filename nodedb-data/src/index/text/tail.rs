@@ -77,8 +77,8 @@ impl Tail {
         (id, true)
     }
 
-    /// Adds a token from a snapshot under the next id. An empty text stands for an id that was free. Returns false if the
-    /// tail already has the token.
+    /// Restores the next token from an index snapshot and gives it the next token id. An empty `token` marks that id as
+    /// unused. Returns false if the token is a duplicate.
     pub(super) fn restore_token(&mut self, token: &str, analyzer: &Analyzer) -> bool {
         if !token.is_empty() {
             return self.intern(token, analyzer).1;
@@ -120,12 +120,12 @@ impl Tail {
         Some(document)
     }
 
-    /// An exclusive upper bound of the token ids in the tail.
+    /// An exclusive upper bound of the token ids in the tail (the in-memory part of the full-text index).
     pub(super) fn ids(&self) -> u32 {
         self.tokens.len() as u32
     }
 
-    /// The number of distinct tokens in the tail.
+    /// The number of distinct tokens in the tail (the in-memory part of the full-text index).
     pub(super) fn tokens(&self) -> usize {
         self.sorted.len()
     }
@@ -138,7 +138,8 @@ impl Tail {
         &self.tokens[id as usize].rows
     }
 
-    /// Returns the first token from the bound `from` on, in text order, together with its id.
+    /// Returns the first token that satisfies the lower bound `from`, together with its id. Tokens are ordered by their
+    /// text.
     pub(super) fn next_token(&self, from: Bound<&str>) -> Option<(&str, u32)> {
         let from = from.map(Head::new);
         let from = from.as_ref().map(place);
@@ -152,7 +153,7 @@ impl Tail {
         self.documents.get(&surrogate).map(|bytes| &**bytes)
     }
 
-    /// Returns the first row above `after` that has a document in the tail.
+    /// Returns the first row id above `after` that has a document in the tail (the in-memory part of the full-text index).
     pub(super) fn next_document(&self, after: Option<u32>) -> Option<u32> {
         let from = match after {
             Some(after) => Bound::Excluded(after),
@@ -166,7 +167,8 @@ impl Tail {
         self.documents.is_empty() && self.tokens() == 0
     }
 
-    /// The approximate heap memory of the tail, in bytes. The postings take about twice as much as the documents.
+    /// The approximate heap memory in bytes of the tail (the in-memory part of the full-text index). Its postings take
+    /// about twice as much memory as its documents.
     pub(super) fn bytes(&self) -> usize {
         self.tokens() * TOKEN_BYTES
             + 2 * self.text_bytes
@@ -174,8 +176,8 @@ impl Tail {
             + self.document_bytes * 3
     }
 
-    /// Frees a part of the tail's contents, so that freeing a large tail is spread over many turns. Returns the number of
-    /// items freed, or 0 if nothing is left.
+    /// Frees some of the contents of the full-text index's in-memory tail. Calling it repeatedly spreads the cost over many
+    /// turns. Returns the number of items freed, or 0 if nothing is left.
     pub(super) fn dismantle(&mut self, max: usize) -> usize {
         // The texts stay in the other maps, so this frees little.
         if self.lookup.drop_some() {

@@ -129,7 +129,7 @@ impl Terms {
         }
     }
 
-    /// The rows that have a term.
+    /// Returns the rows that contain the query term with index `term`.
     pub(super) fn rows(&self, term: usize) -> &RowSet {
         &self.rows[term]
     }

@@ -36,12 +36,13 @@ const PAGE_BYTES: usize = 8 << 10;
 /// A level has at most one of so many nodes of the level below.
 const LEVEL_RATIO_MIN: usize = 8;
 
-/// The row sets that give each row's state in the HNSW graph: node, unlinked, stale or moved.
+/// The sets of row ids that track each row's state in the HNSW graph, such as being a node, waiting for insertion, or
+/// having an outdated node.
 #[derive(Default)]
 pub(super) struct Sets {
     pub nodes: RowSet,
-    /// The rows that wait to be inserted into the graph. A node is also in this set during its insertion, or if it needs
-    /// better links.
+    /// The rows that wait to be inserted into the HNSW graph. The set also includes nodes whose insertion is in progress,
+    /// and nodes that need better links.
     pub unlinked: RowSet,
     /// The rows whose vector was deleted or replaced, but whose old node has not been removed from the HNSW graph yet. The
     /// set is disjoint from `nodes`.
@@ -187,8 +188,8 @@ impl Graph {
         }
     }
 
-    /// Forces a rebuild of the HNSW graph. It marks every node as stale and moved, as if the node's vector had been
-    /// replaced.
+    /// Forces a rebuild of the HNSW graph. Every node is treated as if its vector had been replaced, so it is removed and
+    /// inserted again.
     pub(super) fn discard(&mut self) {
         self.changes += self.sets.nodes.len();
         let sets = self.sets_mut();

@@ -43,8 +43,8 @@ impl Default for Linker {
 }
 
 impl Linker {
-    /// Records that a commit has changed a row's vector. Cancels the running insertion if it inserts that row, or if that
-    /// row is the graph's entry point.
+    /// Notifies the HNSW graph's background work that a commit has changed the vector of `row`. A running insertion is
+    /// cancelled if `row` is the row being inserted or the graph's entry point.
     pub(super) fn note_change(&mut self, graph: &Graph, row: u32) {
         if let Some(Job::Insertion(insertion)) = self.job.as_deref()
             && (row == insertion.row || row == graph.entry)

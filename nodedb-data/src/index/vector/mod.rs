@@ -78,7 +78,7 @@ enum Elements {
     Other,
 }
 
-/// The position of the hash scan that `CHECK COLLECTION` runs on a vector index: the next row id.
+/// The progress of `CHECK COLLECTION` while it hashes the entries of a vector index. It holds the next row id to hash.
 pub struct VectorHashScan {
     next: Option<u32>,
 }

@@ -78,14 +78,16 @@ impl Ruler {
         }
     }
 
-    /// Creates a ruler that measures distances from a row's vector. Returns `None` if the row has no vector.
+    /// Creates a [`Ruler`] that measures distances from the vector of `row` to other vectors. Returns `None` if the row has
+    /// no vector.
     pub(super) fn of_row(points: &Points, row: u32) -> Step<Option<Ruler>> {
         let mut vector = vec![0.0; points.dimensions];
         let is_there = points.read(row, &mut vector)?;
         Ok(is_there.then(|| Ruler::new(Probe::new(points.metric, &vector))))
     }
 
-    /// Returns the quantized code of a row. Returns `None` if the row has none or this ruler does not use codes.
+    /// Returns a row's quantized vector (its code). Returns `None` if the row has none, or if this `Ruler` measures
+    /// distances with full vectors only.
     #[inline]
     pub(super) fn code(&self, points: &Points, row: u32) -> Step<Option<Code>> {
         match self.codes {
@@ -102,8 +104,8 @@ impl Ruler {
         codes.estimate(page.field(COARSE, *slot), fine, &scale, TOLERANCE)
     }
 
-    /// Returns the distance to a row, given the row's [code](Ruler::code), or `None` if the row has no vector. Adds the
-    /// cost to `units`.
+    /// Returns the distance from this ruler's vector to the vector of `row`, or `None` if the row has no vector. `code` is
+    /// the row's quantized vector, from [`Ruler::code`]. The cost is added to `units`.
     #[inline]
     pub(super) fn measure(
         &self,
@@ -125,8 +127,10 @@ impl Ruler {
         Ok(found.map(|(page, slot)| Near::new(self.probe.distance(page.field(0, slot)), row)))
     }
 
-    /// Copies a row's vector into `vector`. Returns false if the row has none. If the quantized code is precise enough at
-    /// the row's distance, the code is decoded instead, because the full vector may not be in memory.
+    /// Copies a row's vector into `vector`. Returns false if the row has none.
+    ///
+    /// If the quantized vector is precise enough for measuring this row's distance, that approximation is used instead.
+    /// This avoids reading the full vector, which may not be in memory.
     pub(super) fn read(&self, points: &Points, row: u32, vector: &mut [f32]) -> Step<bool> {
         let code = self.code(points, row)?;
         let Some((page, slot)) = code.filter(|code| self.estimate(code, true).is_some()) else {

@@ -65,8 +65,8 @@ impl VectorRanking {
         }
     }
 
-    /// Allows the vector ranking to leave out rows whose score is above `score`. A search of the HNSW graph ignores this
-    /// bound, because it must pass through such rows to reach the nearest ones.
+    /// Sets an upper bound on the score, so that the vector ranking may leave out rows that score above it. A search of the
+    /// HNSW graph ignores the bound, because it must pass through such rows to reach the nearest ones.
     pub(super) fn confine(&mut self, score: f64) {
         self.confined = Some(score);
     }

@@ -150,8 +150,8 @@ pub(super) struct Records<const N: usize> {
 }
 
 impl<const N: usize> Records<N> {
-    /// Creates an empty store of records with these field lengths. A page has at most `page_bytes` bytes, or a single
-    /// record.
+    /// Creates an empty store of fixed-size records. `lengths` has the length of each field. A page holds at most
+    /// `page_bytes` bytes, but always has room for at least one record.
     pub(super) fn new(lengths: [usize; N], page_bytes: usize, pages: &Pages) -> Self {
         let rows = (page_bytes - 2 - 4 * N) / (2 + lengths.iter().sum::<usize>());
         Records {
@@ -167,12 +167,12 @@ impl<const N: usize> Records<N> {
         self.page_rows
     }
 
-    /// Returns the first row id in the range of the page that holds `row`.
+    /// Each page covers a range of row ids. Returns the first row id of the range that contains `row`.
     pub(super) fn first_of(&self, row: u32) -> u32 {
         row - row % self.page_rows
     }
 
-    /// Returns the first row id at or after `from` that lies in the range of an existing page.
+    /// Returns the first row id at or after `from` for which a page exists. Each page covers a range of row ids.
     pub(super) fn next_covered(&self, from: u32) -> Option<u32> {
         let (first, _) = self.directory.ceiling(self.first_of(from))?;
         Some(first.max(from))
@@ -186,7 +186,8 @@ impl<const N: usize> Records<N> {
         id.map(|id| self.pages.get(id)).transpose()
     }
 
-    /// The page of a row's record and its slot there.
+    /// Returns the page that holds a row's record, and the record's slot in that page. Returns `None` if the row has no
+    /// record.
     #[inline]
     pub(super) fn get(&self, row: u32) -> Step<Option<(Rc<RecordPage<N>>, u16)>> {
         let page = self.page(row)?;
@@ -196,8 +197,8 @@ impl<const N: usize> Records<N> {
         Ok(page.zip(slot))
     }
 
-    /// Starts to read ahead up to `count` pages after the page of row `from`. Only pages that hold a row in `rows` are
-    /// read.
+    /// Starts to prefetch up to `count` pages that follow the page of row `from`. Pages that hold none of `rows` are
+    /// skipped.
     pub(super) fn read_ahead(&self, from: u32, rows: &RowSet, count: usize) {
         let next = |row: &u32| {
             rows.next_after(Some(self.first_of(*row).saturating_add(self.page_rows - 1)))

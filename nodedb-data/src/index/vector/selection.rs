@@ -60,14 +60,14 @@ impl Selection {
         self
     }
 
-    /// Sets the links that the node keeps in any case. They must not be among the candidates.
+    /// Sets the HNSW links that the node keeps regardless of the selection. These links must not also be candidates.
     pub(super) fn with_fixed(mut self, fixed: Vec<u32>) -> Selection {
         self.fixed = fixed;
         self
     }
 
-    /// Runs the selection and returns the chosen links. `ruler` measures distances from the node. Once it has finished,
-    /// further calls return the same result.
+    /// Chooses the links of an HNSW node from the candidates, and returns them. `ruler` measures distances from that node.
+    /// Once the selection has finished, further calls return the same links.
     pub(super) fn run(
         &mut self,
         (points, graph): (&Points, &Graph),

@@ -168,7 +168,7 @@ impl Disk {
         }
     }
 
-    /// Makes a file's completed writes durable. None when power was lost.
+    /// Makes a file's completed writes durable on the simulated disk. Returns `None` if the simulated power was lost.
     pub(super) fn sync(&mut self, files: &[Option<Opened>], file: FileId) -> Option<Outcome> {
         let Some(Opened { inode: id, .. }) = lookup(files, file) else {
             return Some(Err(IoError::new(IoErrorKind::NotOpen, Stage::Sync)));

@@ -62,21 +62,22 @@ pub enum Fault {
     LostSync,
 }
 
-/// The disk, shared by everything that runs on the simulated machine.
+/// A simulated disk. Everything that runs on the simulated machine shares it.
 #[derive(Clone)]
 pub struct SimDisk {
     disk: Rc<RefCell<Disk>>,
 }
 
 impl SimDisk {
-    /// An empty disk. Equal seeds and equal operations give equal runs.
+    /// Creates an empty simulated disk. It is deterministic: the same seed and the same operations give the same results.
     pub fn new(seed: u64) -> SimDisk {
         SimDisk {
             disk: Rc::new(RefCell::new(Disk::new(seed))),
         }
     }
 
-    /// A core's access to the disk, valid until the next [`SimDisk::restart`].
+    /// Creates an I/O backend through which one core uses the simulated disk. The backend works until the next
+    /// [`SimDisk::restart`].
     pub fn io(&self) -> SimIo {
         executor::simulate();
         let run = self.disk.borrow().run;
@@ -93,7 +94,8 @@ impl SimDisk {
         self.disk.borrow().operations
     }
 
-    /// Schedules a power failure during operation `number`, as [`SimDisk::operations`] counts them.
+    /// Schedules a simulated power failure during the operation with this number. Operations are counted as in
+    /// [`SimDisk::operations`].
     pub fn crash_at(&self, number: u64) {
         self.disk.borrow_mut().crash_at = Some(number);
     }
@@ -125,7 +127,7 @@ impl SimDisk {
         self.disk.borrow_mut().faults.insert(number, fault);
     }
 
-    /// The `nth` read from now on (1 is the next) fails with EIO.
+    /// Makes the `nth` read from now fail with EIO. A value of 1 means the next read.
     pub fn fail_read(&self, nth: u64) {
         let mut disk = self.disk.borrow_mut();
         disk.failing_read = Some(disk.reads + nth);
@@ -152,7 +154,7 @@ impl SimDisk {
     }
 }
 
-/// One core's backend on a [`SimDisk`].
+/// The I/O backend through which one core uses a [`SimDisk`].
 pub struct SimIo {
     disk: Rc<RefCell<Disk>>,
     /// The run of the machine that it belongs to.

@@ -1,7 +1,7 @@
 //! The simulation's random numbers: SplitMix64 (Steele, Lea, Flood: Fast splittable pseudorandom
 //! number generators, 2014). Small, seedable with any value, and the same everywhere.
 
-/// A generator; equal seeds give equal sequences.
+/// The simulation's pseudorandom number generator. The same seed gives the same sequence.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 

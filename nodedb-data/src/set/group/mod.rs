@@ -52,7 +52,7 @@ enum Value {
     Computed(Computed),
 }
 
-/// The distinct inputs that a grouping reads from each row.
+/// The columns and document fields that a partial aggregation reads from each row, without duplicates.
 #[derive(Default)]
 pub(super) struct GroupInputs(pub(super) Vec<Input>);
 
@@ -101,13 +101,14 @@ fn truth(values: &ArrayRef) -> Result<BooleanBuffer> {
     })
 }
 
-/// The filter conditions that a partial aggregation tests on batches of rows. Each is stored with its position among the
-/// query's sources (predicates).
+/// The filter conditions that a partial aggregation tests on batches of rows. Each condition is stored with its position in
+/// the query's list of predicates.
 pub(super) struct Conditions(Vec<(usize, Computed)>);
 
 impl Conditions {
-    /// Creates the filter conditions for the query's predicates at the positions `sources`, and adds the columns that they
-    /// read to `inputs`. The predicates must be row-wise expressions. `part` may belong to any shard.
+    /// Prepares the filter conditions of a partial aggregation, and adds the columns that they read to `inputs`. `sources`
+    /// has their positions in the query's list of predicates. Each must be an expression that is evaluated row by row.
+    /// `part` may belong to any shard.
     pub(super) fn new(
         sources: &[usize],
         part: &Part,
@@ -154,7 +155,7 @@ impl Conditions {
 /// The state of one statement's partial aggregation on this core.
 pub(super) struct Groups<'a> {
     cx: &'a Context,
-    /// The inputs that are read from each row.
+    /// The columns and document fields that the aggregation reads from each row.
     pub(super) inputs: Vec<Input>,
     columns: Columns,
     conditions: Conditions,
@@ -171,8 +172,8 @@ pub(super) struct Groups<'a> {
 }
 
 impl<'a> Groups<'a> {
-    /// Creates the state of a partial aggregation. `tested` has the positions of the query's row-wise predicates that a row
-    /// must satisfy to be aggregated. `part` may belong to any shard.
+    /// Creates the state of a partial aggregation. `tested` lists the predicates that a row must satisfy to be aggregated,
+    /// by their positions in the query. They are evaluated row by row. `part` may belong to any shard.
     pub(super) fn new(
         cx: &'a Context,
         grouping: &Grouping,

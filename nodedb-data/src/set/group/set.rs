@@ -37,8 +37,8 @@ pub(super) struct GroupingSet {
 }
 
 impl GroupingSet {
-    /// Creates a grouping set without any groups. `keys` and the aggregates in `asked` refer to input values by position,
-    /// and `types` has the type of each input value.
+    /// Creates an empty grouping set. `types` has the type of each input value. The grouping `keys` and the aggregates in
+    /// `asked` refer to these values by position.
     pub(super) fn new(
         number: Option<i32>,
         keys: &[usize],
@@ -121,8 +121,8 @@ impl GroupingSet {
         cx.spend(units as u32).await
     }
 
-    /// Sends one row as a group of its own, without scanning its values. It is used for values that are too large to
-    /// process in a turn.
+    /// Sends one row as a partial aggregation group of its own, without hashing or comparing its values. It is used for
+    /// values that are too large to process in a turn.
     pub(super) async fn send_row(&self, cx: &Context, values: &[ArrayRef]) -> Result<()> {
         let keys = self.keys.iter().map(|at| by_value(&values[*at]));
         let mut columns = keys.collect::<Result<Vec<_>>>()?;

@@ -77,9 +77,11 @@ impl RowGroupBuilder {
             && (all == 1 || self.gathered + bytes < GATHERED_BYTES_MAX)
     }
 
-    /// Appends up to [`PUSHED_MAX`] rows, each with its ordinal (its position within the id range). The ordinals must be
-    /// greater than all earlier ones. `added` has the values of columns that were added after a row was written. Fails with
-    /// XX001 if a row does not match the table's definition, and the builder is then unusable.
+    /// Appends up to [`PUSHED_MAX`] rows to the row group. Each row comes with its position in the id range, and these
+    /// positions must keep ascending. `added` has the values for columns that were added to the table after a row was
+    /// written.
+    ///
+    /// Fails with XX001 if a row does not match the table's definition. The builder is then unusable.
     pub fn push(
         &mut self,
         rows: &[(u32, Version<'_>)],

@@ -132,7 +132,7 @@ impl ColumnBuilder {
         }
     }
 
-    /// Appends numbers of 8 bytes.
+    /// Appends 8-byte numbers to the column.
     pub fn push_numbers(&mut self, numbers: impl Iterator<Item = i64>) {
         debug_assert_eq!(self.kind, Kind::Number(8));
         self.integers.extend(numbers);
@@ -422,23 +422,23 @@ impl<'a> Column<'a> {
         true
     }
 
-    /// Returns the stored integers of a column of numbers, including the placeholders for NULLs.
+    /// Returns the raw integers in which a numeric column stores its values. NULL values have placeholder integers.
     pub fn integers(&self) -> Integers<'a> {
         self.integers
     }
 
-    /// Returns the stored integer at position `at` of a column of numbers, even if the value is NULL.
+    /// Returns the raw integer that a numeric column stores at position `at`. For a NULL value it returns the placeholder.
     pub fn integer(&self, at: usize) -> i64 {
         self.integers.get(at)
     }
 
-    /// The power of ten by which the stored integers of a decimal-encoded column are divided.
+    /// The scale of a decimal-encoded column. Dividing a stored integer by this power of ten gives the value.
     pub fn power(&self) -> f64 {
         POWERS[self.digits]
     }
 
-    /// Returns the values of a decimal-encoded column that do not fit that encoding (the exceptions), from position `at`
-    /// on. Each is returned as its position and its raw floating-point bits.
+    /// Iterates over the exceptions of a decimal-encoded column, starting at position `at`. An exception is a value that
+    /// the decimal encoding cannot represent. Each item is the value's position and its raw floating-point bits.
     pub fn exceptions_from(&self, at: usize) -> impl Iterator<Item = (usize, i64)> + use<'a> {
         let exceptions = &self.rest[..self.count * EXCEPTION_BYTES];
         let (exceptions, _) = exceptions.as_chunks::<EXCEPTION_BYTES>();

@@ -69,8 +69,8 @@ impl DictionaryBuilder {
         }
     }
 
-    /// An upper bound of the dictionary's encoded size in bytes, whichever encoding it uses. The actual size may exceed it
-    /// by a few bytes.
+    /// Estimates the maximum size of the encoded dictionary in bytes, for either of its encodings. The actual size can be a
+    /// few bytes larger.
     pub fn bytes_max(&self) -> usize {
         self.bytes.len() + self.count() * 4
     }

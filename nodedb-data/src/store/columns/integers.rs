@@ -28,7 +28,7 @@
 
 use std::ops::Range;
 
-/// The number of integers in a vector, which is the unit of bit-packing and of zone maps.
+/// The number of integers in a vector. A vector is a group of integers that are bit-packed together and share one zone map.
 pub const VECTOR: usize = 1024;
 /// Numbers of a vector of differences from one that is there as it is to the next.
 const STRIDE: usize = 128;
@@ -396,7 +396,8 @@ impl<'a> Integers<'a> {
         whole.wrapping_add(least).wrapping_add(above)
     }
 
-    /// Decodes the vector with this number and appends all its integers to `out`.
+    /// Decodes one bit-packed vector (a group of up to [`VECTOR`] integers) and appends its integers to `out`. `number`
+    /// selects the vector.
     pub fn read(&self, number: usize, out: &mut Vec<i64>) {
         let vector = self.vector(number);
         let (len, first) = (self.length(number), out.len());

@@ -16,19 +16,20 @@ use super::integers::VECTOR;
 use super::{ColumnPage, Columns, Directory, KEY, RowGroup};
 use crate::store::buffer_pool::PageMiss;
 
-/// The number that a hidden key encodes; `None` for a key that cannot be stored in a row group.
+/// Decodes a hidden key (the generated key of a table without a primary key) into its number. Returns `None` for a key that
+/// cannot be stored in a row group.
 pub fn number(key: &[u8]) -> Option<i64> {
     let number = u64::from_be_bytes(key.try_into().ok()?);
     i64::try_from(number).ok()
 }
 
-/// Encodes a number as the bytes of a hidden key.
+/// Encodes a number as a hidden key (the generated key of a table without a primary key).
 pub fn bytes(number: i64) -> [u8; 8] {
     (number as u64).to_be_bytes()
 }
 
-/// Returns the inclusive range of hidden key numbers that a scan covers if it starts at `from` and goes in the given
-/// direction.
+/// Converts the start and direction of a key scan into an inclusive range of numbers. The numbers are those of hidden keys
+/// (the generated keys of a table without a primary key).
 pub fn bounds(from: Bound<&[u8]>, ascending: bool) -> (i64, i64) {
     let (from, is_excluded) = match from {
         Bound::Unbounded => return (0, i64::MAX),
@@ -110,8 +111,8 @@ impl Columns {
         Ok(())
     }
 
-    /// Searches the row groups for a hidden key (the generated key of a table without a primary key), and returns the
-    /// matching rows. A match is current only if the row's newest version is in a row group.
+    /// Searches the columnar row groups for a hidden key (the generated key of a table without a primary key), and returns
+    /// the matching rows. The caller must ignore a match if the row's newest version is not in a row group.
     pub fn find_key(&self, key: &[u8]) -> Result<Vec<(i64, Surrogate)>, PageMiss> {
         let Some(key) = number(key) else {
             return Ok(Vec::new());
@@ -119,8 +120,9 @@ impl Columns {
         self.scan_keys((key, key), true, usize::MAX, &|_| true)
     }
 
-    /// Returns up to `max` hidden keys between `low` and `high` with their rows, in ascending or descending order.
-    /// `is_newest` tells whether a row's newest version is in a row group.
+    /// Scans the columnar row groups for hidden (generated) keys between `low` and `high`. Returns up to `max` keys with
+    /// their row ids, in ascending or descending order. The callback `is_newest` tells whether a row's newest version is in
+    /// a row group.
     pub fn scan_keys(
         &self,
         (low, high): (i64, i64),

@@ -167,7 +167,7 @@ impl RowGroup {
 /// The zone map of the hidden keys of a row group that has none.
 const NO_KEYS: (i64, i64) = (0, -1);
 
-/// The row groups of an id range.
+/// The list of the columnar row groups in one range of row ids.
 #[derive(Clone, Default)]
 pub struct RangeHead(Vec<RowGroup>);
 
@@ -337,8 +337,8 @@ impl Columns {
         Columns::from_snapshot(state, share)
     }
 
-    /// Restores the row groups from a checkpoint. Before any row is read, the caller must [note](Columns::note_location)
-    /// each row that has a location in the row log.
+    /// Restores a table's columnar row groups from a checkpoint. Before any row is read, the caller must call
+    /// [`Columns::note_location`] for each row that is stored in the row log.
     pub fn from_snapshot(state: ColumnsSnapshot, share: ShardIds) -> Columns {
         let mut columns = Columns {
             share,
@@ -375,7 +375,8 @@ impl Columns {
             .expect("rows have ids of their shard")
     }
 
-    /// Records that a row has changed, and marks its id range to be checked for conversion.
+    /// Records that a row has changed. Its id range is marked, so that it will be checked for a conversion to or from
+    /// columnar storage.
     pub fn touch(&mut self, surrogate: Surrogate) {
         let (id_range, _) = self.own_ordinal(surrogate);
         self.changes += 1;
@@ -387,13 +388,13 @@ impl Columns {
         self.changes
     }
 
-    /// Returns the id ranges that must be checked for conversion.
+    /// Returns the id ranges that must be checked for a conversion to or from columnar storage.
     pub fn touched(&self) -> Vec<u32> {
         self.touched.iter().copied().collect()
     }
 
-    /// Marks an id range as one that must be checked for conversion, or clears the mark. A change to one of its rows sets
-    /// the mark again.
+    /// Sets or clears the mark that an id range must be checked for a conversion to or from columnar storage. Any change to
+    /// a row in the range sets the mark again.
     pub fn set_touched(&mut self, id_range: u32, is_touched: bool) {
         match is_touched {
             true => self.touched.insert(id_range),
@@ -401,7 +402,7 @@ impl Columns {
         };
     }
 
-    /// Whether a row group has a version of the row that may still be read.
+    /// Whether columnar storage holds a version of this row that readers may still need.
     pub fn contains(&self, surrogate: Surrogate) -> bool {
         let Some((id_range, ordinal)) = self.ordinal(surrogate) else {
             return false;
@@ -419,7 +420,7 @@ impl Columns {
         row_groups.any(|row_group| row_group.has_keys() && row_group.contains(ordinal))
     }
 
-    /// Whether the row groups of the row's id range also cover ids above this row's id.
+    /// Whether columnar row groups cover higher row ids than this one within the same id range.
     pub fn reach_beyond(&self, surrogate: Surrogate) -> bool {
         let (id_range, ordinal) = self.own_ordinal(surrogate);
         self.fill(id_range).end > ordinal + 1
@@ -443,7 +444,8 @@ impl Columns {
         })
     }
 
-    /// Returns the first ordinal (the shard's own row number) after all row groups, or 0 if there are none.
+    /// Returns the position at which the last row group ends, as an exclusive ordinal (the shard's own row number). Returns
+    /// 0 if there are no row groups.
     pub fn end(&self) -> u64 {
         let Some(id_range) = self.state.heads.numbers().last() else {
             return 0;
@@ -511,8 +513,8 @@ impl Columns {
         self.newest -= 1;
     }
 
-    /// Records at startup that a row has a location in the row log. If a row group has a version of the row, that version
-    /// is released.
+    /// Records at startup that a row is stored in the row log. If a columnar row group also has a version of the row, that
+    /// older version is released.
     pub fn note_location(&mut self, surrogate: Surrogate) {
         let (id_range, _) = self.own_ordinal(surrogate);
         self.touched.insert(id_range);
@@ -522,8 +524,8 @@ impl Columns {
         }
     }
 
-    /// Releases the columnar version of a row that has a newer version in the row log. Call it when no snapshot reads the
-    /// old version any more.
+    /// Releases a row's old version in columnar storage, after a newer version was written to the row log. Call it when no
+    /// snapshot reads the old version any more.
     pub fn release(&mut self, surrogate: Surrogate) {
         let (id_range, ordinal) = self.own_ordinal(surrogate);
         let mut head = self.state.heads.change(id_range);
@@ -538,7 +540,8 @@ impl Columns {
         }
     }
 
-    /// Adds an encoded row group to an id range and returns its number. Its rows must then be [admitted](Columns::admit).
+    /// Adds an encoded row group to an id range and returns its number. The caller must then switch each row over to the
+    /// row group with [`Columns::admit`].
     pub fn put(&mut self, id_range: u32, encoded: Encoder) -> u32 {
         let page = self.state.next;
         let (first, ordinals, row_count) = (encoded.first, encoded.ordinals, encoded.rows);
@@ -654,7 +657,7 @@ impl Columns {
         }
     }
 
-    /// Drops some pages of a dropped table; true when there are more.
+    /// Frees up to `max` columnar pages of a dropped table. Returns true if more pages may be left.
     pub fn free_some(&mut self, max: usize) -> bool {
         let numbers: Vec<u32> = self.state.parts.numbers().take(max).collect();
         numbers
@@ -667,7 +670,7 @@ impl Columns {
 /// The usage statistics of the row groups of one id range.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct RangeUsage {
-    /// The number of rows in the row groups that may still be read.
+    /// The number of rows in the row groups that are still live or that a snapshot may still read.
     pub rows: u64,
     /// The number of rows that the row groups were built with.
     pub row_count: u64,

@@ -37,7 +37,7 @@ const TEXT_BYTES_MAX: usize = 64 << 10;
 /// Words of a dictionary that is copied as a whole.
 const WORDS_MAX: usize = 1 << 15;
 
-/// Rows of a row group by their numbers, ascending.
+/// A selection of rows within a row group. The rows are given by their positions, in ascending order.
 #[derive(Clone, Debug)]
 pub enum RowSelection {
     /// A range of consecutive rows.
@@ -64,10 +64,10 @@ impl RowSelection {
 /// The result of reading columns of several rows from one row group.
 #[derive(Debug)]
 pub struct ColumnBatch {
-    /// The number of requested rows that this batch covers, counted from the first.
+    /// The number of rows that this batch covers. They are the first rows of the requested list.
     pub rows: usize,
-    /// The rows of this batch that are missing from `arrays` and must be read one by one. They are given as ascending
-    /// positions in the list of requested rows.
+    /// The rows that this batch covers but could not read from the row group, so the caller must read them one by one. They
+    /// are missing from `arrays`. Each is given as its position in the list of requested rows, in ascending order.
     pub others: Vec<usize>,
     /// One array for each wanted column, with the values of the batch's rows. The rows in `others` are left out.
     pub arrays: Vec<ArrayRef>,
@@ -154,11 +154,11 @@ impl ScanColumn {
 }
 
 impl Columns {
-    /// Reads the wanted columns from one row group, for a prefix of the rows in `ids`. Returns `None` if none of the rows
-    /// is in a row group. Fails with XX001 if the row group is invalid.
+    /// Reads the `wanted` columns from one row group, for some leading rows of `ids`. Returns `None` if none of the rows is
+    /// in a row group. Fails with XX001 if the row group is invalid.
     ///
-    /// The ids must ascend, and each row must be visible to the caller. `added` has the values of columns that were added
-    /// after a row group was built.
+    /// The ids must ascend, and each row must be visible to the caller. `added` has the values for columns that were added
+    /// to the table after the row group was built.
     pub fn read_many(
         &self,
         ids: &[u32],
@@ -256,8 +256,8 @@ impl Columns {
         })))
     }
 
-    /// Returns how many leading rows of `ids` are columnar and can be skipped unread, because zone maps show that their
-    /// values are outside one of the bounds.
+    /// Returns how many leading rows of `ids` a scan can skip without reading them. A row can be skipped if it is in
+    /// columnar storage and a zone map shows that its value is outside one of the `bounds`.
     pub fn count_pruned(
         &self,
         ids: &[u32],
@@ -413,8 +413,8 @@ fn primitive<T: ArrowPrimitiveType>(
 }
 
 impl Column<'_> {
-    /// Decodes the values of the selected rows into an Arrow array. If the texts are too long for one step, it decodes only
-    /// the first rows (at least one) and shortens `rows` to match.
+    /// Decodes the values of the selected rows into an Arrow array. If the text values are too large to decode in one step,
+    /// only the first rows are decoded (at least one), and `rows` is shortened to those.
     pub fn array(
         &self,
         rows: &mut RowSelection,

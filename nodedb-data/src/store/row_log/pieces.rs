@@ -26,8 +26,8 @@ const PIECE: u32 = u32::MAX;
 /// Pieces that are read ahead after a page miss.
 const READ_AHEAD: usize = 8;
 
-/// The large rows whose out-of-line values may be unused and are waiting to be freed. Each is identified by the segment
-/// that was reserved for its row version.
+/// The list of large rows whose out-of-line values may be unused and are waiting to be freed. A row is identified by the
+/// number of the row log segment that was reserved for it.
 #[derive(Default)]
 pub struct Unused {
     /// Each with the number of its pieces that are freed already.
@@ -127,8 +127,8 @@ impl RowLog {
         Location::new(place, 0, len, false)
     }
 
-    /// Reads piece number `at` of the out-of-line values of the version in segment `place`. Returns `None` if the piece was
-    /// freed.
+    /// Reads piece number `at` of a large row's out-of-line values. `place` is the segment that holds the row version.
+    /// Returns `None` if the piece has been freed.
     pub fn piece(&self, place: u32, at: usize) -> Result<Option<Ref<'_, [u8]>>, PageMiss> {
         let number = segment_of_piece(place, at);
         if !is_piece(&self.segments, number) {
@@ -139,7 +139,8 @@ impl RowLog {
         })))
     }
 
-    /// Starts reading a version's out-of-line pieces from disk, beginning with piece number `from`.
+    /// Starts to prefetch a large row's out-of-line values from disk, beginning with piece number `from`. `place` is the
+    /// segment that holds the row version.
     pub fn read_ahead(&self, place: u32, from: usize) {
         for at in from..from + READ_AHEAD {
             match self.piece(place, at) {
@@ -150,8 +151,8 @@ impl RowLog {
         }
     }
 
-    /// Marks the out-of-line values of the row version in segment `number` as unused, if it has any. That segment has been
-    /// freed.
+    /// Called after the row log segment `number` has been freed. If the segment held a large row, the row's out-of-line
+    /// values are marked as unused.
     pub(super) fn release_pieces(&self, number: u32) {
         if is_piece(&self.segments, segment_of_piece(number, 0)) {
             self.unused.add(number);

@@ -14,8 +14,8 @@ pub(super) struct Block {
     pub keys: Vec<Column>,
     /// Marks the rows that can match, because no NULL key prevents it. `None` means that all rows can.
     pub joinable: Option<NullBuffer>,
-    /// For each comparison of a mark join, the values of this input's operand. `nulls` marks the rows in which they are
-    /// NULL.
+    /// The values that this block supplies to the comparisons of a mark join (`IN`, `ANY`), one column per comparison. The
+    /// field `nulls` marks the NULL values.
     pub operands: Vec<Column>,
     pub nulls: Vec<Option<NullBuffer>>,
 }

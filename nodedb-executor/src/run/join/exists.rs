@@ -31,8 +31,8 @@ fn equal<'a, T>(program: &'a Program, operands: &'a [T]) -> impl Iterator<Item =
     both.filter(|(c, _)| c.op == CompareOp::Eq).map(|(_, o)| o)
 }
 
-/// Builds the hash table in which a join looks for matches. For a mark join with comparisons, it also builds a table of the
-/// right rows with a NULL operand, if there are any.
+/// Builds the hash table in which a join looks for matches. For a mark join with comparisons (`IN`, `ANY`), it also builds
+/// a second table of the right rows whose compared value is NULL, if there are such rows.
 pub(super) async fn tables(
     around: Surroundings<'_>,
     store: &Store,

@@ -16,8 +16,8 @@ use super::program::{Comparison, Program};
 use super::store::{NONE, Store, id, place};
 use super::table::{Members, Table};
 
-/// Returns the join's only comparison, if testing the least and the greatest right row of each key is enough to decide it.
-/// This applies to `x < ANY (…)`, for example.
+/// Returns the comparison of a mark join such as `x < ANY (…)`, which can be decided from just the least and the greatest
+/// right row of each join key. Returns `None` for any other join, including one with several comparisons.
 pub(super) fn only_comparison(program: &Program) -> Option<&Comparison> {
     let [only] = &program.comparisons[..] else {
         return None;
@@ -27,8 +27,10 @@ pub(super) fn only_comparison(program: &Program) -> Option<&Comparison> {
     (is_fit && program.filter.is_none()).then_some(only)
 }
 
-/// Marks the right rows with the least or greatest value for each join key, which are enough to decide `comparison`. The
-/// result is indexed by block and position. `table` must hold all rows that `members` selects, hashed by join key.
+/// Marks the right rows that have the least or the greatest value for their join key. These rows are enough to decide
+/// `comparison`. The result is indexed by block and position.
+///
+/// `table` must hold all rows that `members` selects, hashed by join key.
 pub(super) async fn rows(
     store: &Store,
     table: &Table,

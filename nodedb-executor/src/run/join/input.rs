@@ -99,7 +99,8 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Returns the next rows to probe with. The many small batches of a spill file are concatenated.
+    /// Returns the next rows with which to probe the join's hash table. When reading a spill file, it concatenates the
+    /// small batches.
     pub(super) async fn next_block(&mut self, memory: &MemoryReservation) -> Result<Option<Rows>> {
         match self.columns {
             Some(_) => self.next().await,

@@ -10,8 +10,8 @@ use super::program::{Program, Side, Sizes, Source};
 use super::size;
 use super::store::{NONE, Store, place};
 
-/// A list of row pairs in a join. Each pair has a row of the left block and the id of a right row. The id [`NONE`] stands
-/// for a right row of NULLs.
+/// A list of row pairs in a join. Each pair has the position of a row in the left block and the id of a right row. The id
+/// [`NONE`] stands for an all-NULL right row.
 #[derive(Default)]
 pub(super) struct Pairs {
     pub left: Vec<u32>,
@@ -60,8 +60,8 @@ pub(super) struct Gather<'a> {
 }
 
 impl Gather<'_> {
-    /// Returns how many pairs, starting at `from`, fit into one step, and their approximate size in bytes. The count is at
-    /// least one.
+    /// Returns how many row pairs, starting at `from`, fit within the limits in `sizes`, and their approximate size in
+    /// bytes. The count is at least one.
     pub(super) fn fitting(
         &self,
         sources: &[Source],

@@ -28,7 +28,7 @@ use crate::run::error::wrap;
 pub(super) enum Found {
     #[default]
     Nothing,
-    /// A mark join has met a comparison whose result is NULL, and none that is true.
+    /// In a mark join, the result so far is NULL: at least one comparison was NULL, and none was true.
     Unknown,
     Match,
 }
@@ -36,7 +36,8 @@ pub(super) enum Found {
 /// Steps without a batch after which the pairs found so far are emitted, however few: the reader may want no more.
 const STEPS_PER_BATCH: usize = 16;
 
-/// The context that all steps of a join share: its program, its emitter and its memory reservation.
+/// The context that all steps of a join share: its precomputed plan (`Program`), its output emitter and its memory
+/// reservation.
 #[derive(Clone, Copy)]
 pub(super) struct Surroundings<'a> {
     pub program: &'a Program,
@@ -46,8 +47,8 @@ pub(super) struct Surroundings<'a> {
 }
 
 impl Surroundings<'_> {
-    /// Returns the bytes needed to probe with a left block: the block itself, a hash and a chain position for each row, and
-    /// the lists of pairs.
+    /// Returns the memory in bytes needed to probe the hash table with a block of left rows. This covers the block, a hash
+    /// and a hash chain position for each row, and the lists of row pairs.
     pub(super) fn block_bytes(&self, block: &Block) -> usize {
         let rows = size::used(&block.rows.columns) + block.bytes_beside_rows();
         rows + block.rows.count * 32 + self.program.pairs_max * 32

@@ -21,12 +21,13 @@ use super::{JoinKey, JoinMode, JoinSpec};
 /// The size limits of one step of a join.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
-    /// The maximum number of rows in a block, of pairs that are examined together, and of rows in an output batch.
+    /// The maximum row count of one join step. It applies to an input block, to the row pairs examined together, and to an
+    /// output batch.
     pub rows: usize,
-    /// The maximum size in bytes of a block, of the row pairs that are examined together, and of an output batch. A single
-    /// larger row may exceed it.
+    /// The maximum size in bytes of one join step. It applies to an input block, to the row pairs examined together, and to
+    /// an output batch. A single large row may exceed it.
     pub bytes: usize,
-    /// The number of hash bits by which an input that does not fit into memory is partitioned. It gives `2^part_bits`
+    /// The number of hash bits used to partition a join input that does not fit into memory. There are `2^part_bits`
     /// partitions.
     pub part_bits: u32,
 }
@@ -220,8 +221,8 @@ impl Keepers<'_> {
 }
 
 impl Program {
-    /// Builds the program of a join from its specification. `left` and `right` are the input schemas, and `schema` is the
-    /// output schema.
+    /// Builds the program of a join, which says what columns it keeps, compares and outputs. `left` and `right` are the
+    /// input schemas, and `schema` is the output schema.
     pub(super) fn new(
         spec: JoinSpec,
         left: &Schema,

@@ -141,7 +141,8 @@ impl Run<'_> {
         Store::new(self.around.program, self.means.store.new_empty())
     }
 
-    /// Reads right rows until the input ends or a block does not fit.
+    /// Reads the join's right rows into `store`. Returns the first block that does not fit into memory, or `None` if the
+    /// whole input was stored.
     pub(super) async fn fill(
         &self,
         store: &mut Store,

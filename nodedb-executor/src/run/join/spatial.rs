@@ -29,7 +29,7 @@ const TREE_ENTRIES_MAX: usize = 1 << 18;
 const KEPT_BYTES_MIN: usize = 64;
 /// The memory for each right row of a spatial join, in bytes: its R-tree entries and the slot for its prepared shape.
 pub(super) const BYTES_PER_ROW: usize = 256;
-/// The work units for one R-tree lookup, and for testing one pair of shapes.
+/// The estimated cost of one R-tree lookup or of one test of a pair of shapes, in work units of about 10 ns.
 pub(super) const UNITS: usize = 20;
 /// The library multiplies the sides of boxes.
 const COORDINATE_MAX: f64 = 1e150;
@@ -111,7 +111,7 @@ impl Spatial {
         self.arguments[usize::from(self.arguments[0].side != side)].at
     }
 
-    /// The factor by which a prepared shape is larger than its encoded bytes.
+    /// Estimates how many times larger a shape is after it is prepared for the predicate than in its encoded form.
     pub(super) fn growth(&self) -> usize {
         if self.predicate.is_geodetic { 10 } else { 4 }
     }
@@ -227,8 +227,8 @@ impl<'a> Shapes<'a> {
         self.trees.is_some()
     }
 
-    /// Continues the search, and fills `pairs` with up to `most` pairs whose bounding boxes intersect. Left rows for which
-    /// `is_open` is false are skipped.
+    /// Continues the R-tree search of a spatial join. Fills `pairs` with up to `most` row pairs whose bounding boxes
+    /// intersect. Left rows for which `is_open` returns false are skipped.
     pub(super) fn search(
         &self,
         block: &Block,

@@ -10,7 +10,7 @@ use super::column::Column;
 use super::emitter::Emitter;
 use super::store::{NONE, Store, id, place};
 
-/// The maximum memory of the hash table for each row, in bytes: one node and up to two chain heads.
+/// The maximum number of bytes per row that the join's hash table uses: one node and up to two bucket heads.
 pub(super) const BYTES_PER_ROW: usize = size_of::<Node>() + 2 * size_of::<Head>();
 
 const HEADS_PER_PIECE_BITS: u32 = 15;
@@ -127,7 +127,7 @@ impl Table {
         &mut self.heads[piece][at]
     }
 
-    /// Returns the id of the first row in the chain for `hash`, or [`NONE`] if no row can have that hash.
+    /// Returns the id of the first row in the hash bucket for `hash`, or [`NONE`] if no stored row can have that hash.
     pub(super) fn first(&self, hash: u64) -> u32 {
         let (piece, at) = self.chain(hash);
         let head = self.heads[piece][at];

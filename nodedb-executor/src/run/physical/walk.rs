@@ -34,8 +34,8 @@ impl Built {
 }
 
 impl Physical {
-    /// Builds an inner join with a graph walk, in such a way that it returns rows before the walk has ended. Returns `None`
-    /// if `rel` is not such a join, or an ordinary join will do.
+    /// Builds a streaming inner join with a graph walk, which returns rows before the walk has ended. Returns `None` if
+    /// `rel` is not an inner join with a walk, or if an ordinary join is good enough.
     pub(super) fn after_walk(
         &mut self,
         rel: &Rel,

@@ -134,8 +134,8 @@ impl<'a> Adjacency<'a> {
         self.vertices[vertex as usize].edges[self.list(side)].start != UNREAD
     }
 
-    /// Returns the range of edge numbers of a vertex, as seen by the search from one end (`side`) of the graph pattern. The
-    /// edges must have been loaded.
+    /// Returns the range of ids of a vertex's edges, which must already be loaded. `side` says from which end of the graph
+    /// pattern the search runs.
     pub(super) fn edges(&self, side: usize, vertex: u32) -> Range<u32> {
         let Edges { start, count } = self.vertices[vertex as usize].edges[self.list(side)];
         start..start + count
@@ -158,8 +158,9 @@ impl<'a> Adjacency<'a> {
         }
     }
 
-    /// Locates the value that an edge contributes to the walk's output array number `array`, and returns its column and
-    /// row. `side` is the end of the pattern from which the search reached the edge.
+    /// Finds the element that an edge contributes to one of the graph walk's output arrays, and returns the column and row
+    /// that hold it. `array` is the index of the output array. `side` is the end of the pattern from which the search
+    /// reached the edge.
     pub(super) fn element(&self, array: usize, side: usize, edge: u32) -> (&ArrayRef, usize) {
         let detail = &self.details[edge as usize];
         let (read, batch) = &self.batches[detail.batch as usize];
@@ -170,8 +171,8 @@ impl<'a> Adjacency<'a> {
         )
     }
 
-    /// Returns key column number `column` of the given vertices, as an array. `vertices` must not be empty, and all must be
-    /// from one table.
+    /// Returns one column of the keys of `vertices`, as an array. `column` is its position in the key. `vertices` must not
+    /// be empty, and all must be from one table.
     pub(super) fn key_column(&self, vertices: &[u32], column: usize) -> Result<ArrayRef> {
         let places = vertices.iter().map(|v| &self.vertices[*v as usize]);
         let places = places.map(|vertex| (vertex.chunk as usize, vertex.row as usize));

@@ -39,8 +39,10 @@ impl KeyMap {
         })
     }
 
-    /// Maps the key of each row to its assigned number, or to [`NONE`] if the key contains a NULL. For a new key it calls
-    /// `unknown` with the row. `unknown` returns the number to assign, or [`NONE`] to leave the key out.
+    /// Returns the number assigned to each row's key, or [`NONE`] if the key contains a NULL.
+    ///
+    /// For a key that has no number yet, it calls `unknown` with the row. That callback returns the number to assign, or
+    /// [`NONE`] to leave the key unassigned.
     pub(super) fn numbers(
         &mut self,
         keys: &[ArrayRef],

@@ -72,8 +72,8 @@ pub(super) struct EdgeRead {
     /// The positions of the edge's key columns. Empty unless the walk must tell edges apart.
     pub key: Vec<usize>,
     pub cost: Option<usize>,
-    /// For each array that the walk outputs, the positions of the two columns that supply an edge's element. See
-    /// [`nodedb_expr::rel::walk::EdgeTable::elements`].
+    /// For each output array of the graph walk, the positions of the two columns that can supply an edge's element, one for
+    /// each direction of travel. See [`nodedb_expr::rel::walk::EdgeTable::elements`].
     pub elements: Vec<[usize; 2]>,
 }
 
@@ -85,8 +85,8 @@ pub(super) struct WalkPlan {
     pub min: u32,
     /// The maximum number of edges in a path, or `u32::MAX` if there is no bound.
     pub max: u32,
-    /// Whether the walk ignores the direction of edges. If so, the searches from both ends of the pattern share the edge
-    /// reads of the left end (side 0).
+    /// Whether the graph walk ignores the direction of edges. If so, the search from the right end of the pattern reuses
+    /// the edge reads of the left end (side 0).
     pub is_undirected: bool,
     pub reads: [Vec<EdgeRead>; 2],
     /// For each vertex table, the types of its key columns and an optional subplan that reads the keys of its visible rows.

@@ -173,8 +173,8 @@ impl Walker<'_> {
         Ok(())
     }
 
-    /// Finds the shortest or cheapest paths from `source`. Use it only if such a path always satisfies the path mode (such
-    /// as `TRAIL` or `ACYCLIC`), unless the whole path is a cycle.
+    /// Finds the shortest or cheapest paths from `source`, without checking the path mode (such as `TRAIL` or `ACYCLIC`).
+    /// Use it only where these paths satisfy the mode anyway, apart from a path that is a cycle as a whole.
     pub(super) async fn search_best(
         &mut self,
         side: usize,
@@ -269,8 +269,8 @@ impl Walker<'_> {
         }
     }
 
-    /// Finds the shortest paths between two different vertices. The side with the smaller frontier grows, until the two
-    /// frontiers meet.
+    /// Finds the shortest paths between two different vertices by bidirectional search. It expands the smaller frontier
+    /// each time, until the two frontiers meet.
     pub(super) async fn search_both_sides(&mut self, ends: [u32; 2]) -> Result<()> {
         for (tree, root) in self.trees.iter_mut().zip(ends) {
             tree.restart(root, self.graph.len());

@@ -25,10 +25,10 @@ pub(super) trait Accumulator: Send {
     /// merging states.
     const ROWS_IN_ORDER: usize = 0;
 
-    /// Whether results are copied from input rows. If so, states hold references to rows.
+    /// Whether the aggregate's results are values copied from input rows. If so, its states hold references to those rows.
     const PICKS_ROWS: bool = false;
 
-    /// Whether a state refers to a row of a block.
+    /// Whether the aggregate state holds a reference to a row of the given block.
     fn refers(&self, _: &Self::State, _: &Block) -> bool {
         false
     }
@@ -53,7 +53,7 @@ pub(super) trait Accumulator: Send {
         0
     }
 
-    /// The memory that a state uses besides its own size, in bytes.
+    /// Returns the heap memory of an aggregate state in bytes, not counting the state's own size.
     fn held(&self, _: &Self::State) -> usize {
         0
     }

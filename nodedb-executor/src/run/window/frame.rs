@@ -16,8 +16,8 @@ use super::program::{Bound, Distance, FrameSpec, RangeKey};
 use super::range::{Limit, Side, limit};
 use super::store::{Block, Partition};
 
-/// The rows of a window frame, as three ranges that may each be empty. The first and the last are the rows before and after
-/// those removed by `EXCLUDE`. The middle one is the current row, for `EXCLUDE TIES`.
+/// The rows of a window frame, as three ranges that may each be empty. The first range lies before the rows that `EXCLUDE`
+/// removes, and the last lies after them. The middle range is the current row, which `EXCLUDE TIES` keeps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Frame {
     pub pieces: [Range<usize>; 3],

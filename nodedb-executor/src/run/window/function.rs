@@ -63,8 +63,8 @@ pub(super) trait Function: Send {
         false
     }
 
-    /// Whether the function may read `block` again. It is asked only after the results for all rows of the block are
-    /// computed.
+    /// Whether the window function may still need to read the given block of input rows. This is called only after the
+    /// results for all rows of that block are computed.
     fn reads(&self, _: &Block) -> bool {
         false
     }

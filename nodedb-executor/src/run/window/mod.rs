@@ -45,8 +45,8 @@ use super::operator::{Input, operator};
 use super::sort::{direction, sorted};
 use program::{Collector, Program};
 
-/// Appends one column for each call to the input's columns. The calls' expressions refer to the input's
-/// columns by position. `types`: the types of these columns.
+/// Creates the operators that compute window functions. They append one column per call to the input's columns. `types` are
+/// the types of the input's columns, which the calls refer to by position.
 pub(super) fn windows(input: Input, types: &[DataType], calls: &[WindowCall]) -> Result<Input> {
     windows_in_blocks(input, types, calls, BLOCK_ROWS)
 }

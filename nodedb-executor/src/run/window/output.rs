@@ -13,11 +13,11 @@ use super::store::{Location, Store};
 use crate::run::error::wrap;
 use crate::run::size;
 
-/// The result of a call for one row.
+/// The result of a window function call for one row.
 #[derive(Clone, Debug)]
 pub(super) enum Outcome {
     Value(Value),
-    /// The result is the input value at this row location and column.
+    /// The result is a copy of an input value, given by its row location and its column.
     Of(Location, usize),
     /// The result equals that of the previous row of the partition.
     Same,
@@ -60,7 +60,8 @@ fn too_long() -> DataFusionError {
 }
 
 impl Output {
-    /// Creates an empty collector for the results of one call. `picks` says whether the results are copied from input rows.
+    /// Creates an empty collector for the results of one window function call. `picks` says whether the results are copied
+    /// from input rows.
     pub(super) fn new(data_type: DataType, picks: bool) -> Output {
         let form = match picks {
             false => Form::Built(BatchBuilder::new(&[(String::new(), data_type)])),
@@ -151,13 +152,14 @@ impl Output {
         Ok(())
     }
 
-    /// Whether block number `number` is still needed, because results have yet to be copied from its rows.
+    /// Whether the input block with this number is still needed, because results have yet to be copied from its rows.
     pub(super) fn reads(&self, number: usize) -> bool {
         let is_last = matches!(&self.last, Outcome::Of(location, _) if location.block == number);
         is_last || matches!(&self.form, Form::Picked { blocks, .. } if blocks.contains(&number))
     }
 
-    /// Returns the results for the next block.
+    /// Removes and returns the window function's results for the next block of rows, or `None` if they are not finished
+    /// yet.
     pub(super) fn take(&mut self) -> Option<ArrayRef> {
         let array = self.ended.pop_front()?;
         self.bytes -= size::used(std::slice::from_ref(&array));

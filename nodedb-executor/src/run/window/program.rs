@@ -24,8 +24,8 @@ pub(super) struct Key {
     pub data_type: DataType,
 }
 
-/// An argument of a window function call: a constant or an input column. The argument that supplies the values is always a
-/// column. That is the first argument, except for `ntile`.
+/// An argument of a window function call: a constant or an input column. The first argument supplies the values and is
+/// always a column, except in `ntile`.
 #[derive(Clone, Debug)]
 pub(super) enum Argument {
     Constant(Value),
@@ -90,7 +90,7 @@ pub(super) struct Program {
     /// The schema of the output.
     pub schema: SchemaRef,
     pub keys: Vec<Key>,
-    /// The number of leading `keys` that the window functions need to read. The remaining keys serve only to find the
+    /// The number of leading entries of `keys` that the window functions read. The other keys are used only to find the
     /// boundaries of partitions and peer groups.
     pub kept: usize,
     /// The positions of the `PARTITION BY` columns in `keys`.

@@ -94,8 +94,8 @@ pub(super) fn limit(
 }
 
 impl Limit {
-    /// Whether row `at` has reached this frame bound. For a start bound the row must be at or after it, and for an end
-    /// bound after it.
+    /// Whether row `at` has reached this bound of a `RANGE` frame. A row reaches a start bound if it is at or after the
+    /// bound. It reaches an end bound only if it is after the bound.
     pub(super) fn is_reached(
         &self,
         key: &Keyed,

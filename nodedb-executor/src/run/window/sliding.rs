@@ -113,12 +113,12 @@ impl<S: Clone> Sliding<S> {
         Ok(Cow::Owned(state))
     }
 
-    /// The row after the last one that was added.
+    /// Returns the exclusive end of the range of rows that were added to the sliding aggregate.
     pub(super) fn end(&self) -> usize {
         self.end
     }
 
-    /// Whether the running aggregate state of the most recently added rows refers to a row of `block`.
+    /// Whether the sliding aggregate's state for the most recently added rows holds a reference to a row of `block`.
     pub(super) fn refers<A: Accumulator<State = S>>(&self, accumulator: &A, block: &Block) -> bool {
         accumulator.refers(&self.after, block)
     }

@@ -50,7 +50,8 @@ pub(super) struct Block {
     pub start: usize,
     pub count: usize,
     pub columns: Vec<ArrayRef>,
-    /// The values of the key columns that window functions read, which are the first [`Program::kept`] keys.
+    /// The values of the key columns that the window functions read. These are the first [`Program::kept`] keys of the
+    /// operator.
     pub keys: Vec<Keyed>,
     /// The memory that the block uses, in bytes.
     pub bytes: usize,
@@ -199,7 +200,7 @@ impl Groups {
         }
     }
 
-    /// The first group that was not removed.
+    /// Returns the number of the first peer group that has not been removed.
     pub(super) fn first(&self) -> usize {
         self.gone
     }
@@ -208,7 +209,7 @@ impl Groups {
         self.starts.back().copied().unwrap_or_default()
     }
 
-    /// The first row of a group; `None` after the last group.
+    /// Returns the first row of a peer group, or `None` if `group` is past the last group.
     pub(super) fn start(&self, group: usize) -> Option<usize> {
         self.starts.get(group - self.gone).copied()
     }
@@ -224,8 +225,8 @@ pub(super) struct Partition<'a> {
     pub rows: &'a Store,
     pub groups: &'a Groups,
     pub start: usize,
-    /// The number of the row after the partition's last row. While the partition is incomplete, it is the row after the
-    /// last one read.
+    /// The exclusive end of the partition, as a row number. While the partition is still being read, it is the end of the
+    /// rows read so far.
     pub end: usize,
 }
 

@@ -281,7 +281,7 @@ impl Accumulator for Collecting {
     }
 }
 
-/// An aggregate that is defined by a [`Fold`].
+/// The window accumulator for an aggregate that is defined by transition, combine and final functions (a [`Fold`]).
 pub(super) struct Folding {
     fold: &'static Fold,
     /// The position and the type of each argument.

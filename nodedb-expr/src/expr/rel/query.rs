@@ -42,7 +42,7 @@ pub fn row_count(e: &Expr, what: &str) -> Result<Option<u64>> {
 }
 
 impl Rel {
-    /// If the output column `id` is an unchanged table column, returns that table column.
+    /// Returns the table column that the output column `id` comes from, if the relation passes it through unchanged.
     pub fn source_of(&self, id: ColumnId) -> Option<ColumnSource> {
         match self {
             Rel::Scan(scan) => Some(ColumnSource {

@@ -26,9 +26,9 @@ pub struct Walk {
     pub edges: Vec<EdgeTable>,
     /// The subplans that supply the keys to start from. The list is empty until the planner has chosen them.
     pub seeds: Vec<Seed>,
-    /// The output column with the number of edges of a path, an `integer`.
+    /// The `integer` output column that holds the number of edges in a path.
     pub length: ColumnId,
-    /// The output column with the total cost of a path's edges, a `double precision`.
+    /// The `double precision` output column that holds the total cost of a path's edges.
     pub cost: ColumnId,
     /// The walk's output columns that are arrays. Each has one element for each edge of the path, from left to right.
     pub arrays: Vec<(ColumnId, DataType)>,
@@ -44,8 +44,8 @@ pub struct WalkEnd {
     pub table: usize,
     /// The output columns in which the walk returns the key of this end's vertex.
     pub columns: Vec<(ColumnId, DataType)>,
-    /// The expressions that give this end's vertex key in the rows that are joined with the walk. They are cast to the
-    /// types of `columns`.
+    /// The expressions that compute the key of this end's vertex from the rows that are joined with the graph walk. Their
+    /// results are cast to the types of `columns`.
     pub key: Vec<Expr>,
 }
 
@@ -55,7 +55,8 @@ pub struct VertexTable {
     /// The subplan that returns the keys of the table's visible rows. The planner removes it if every edge is known to lead
     /// to a visible row.
     pub visible: Option<Rel>,
-    /// Whether every edge that leads to this vertex table has a foreign key to it, and the table has no row policy.
+    /// Whether all edges that lead to this vertex table are guaranteed to reach a visible row. That requires a foreign key
+    /// on those edges, and no row policy on this table.
     pub has_foreign_keys: bool,
 }
 
@@ -69,13 +70,13 @@ pub struct EdgeTable {
     pub ends: [(usize, Vec<ColumnId>); 2],
     pub key: Vec<ColumnId>,
     pub cost: Option<ColumnId>,
-    /// For each of [`Walk::arrays`], the two columns that can supply an edge's element. The first is used if the path
-    /// follows the edge from its source, and the second if it follows the edge from its destination.
+    /// For each output array in [`Walk::arrays`], the two columns that can supply an edge's element. The first is used if
+    /// the path follows the edge forwards, and the second if it follows the edge backwards.
     pub elements: Vec<[ColumnId; 2]>,
 }
 
 /// A subplan that supplies the vertex keys from which a graph walk starts. It returns keys for one end of the pattern, or
-/// pairs of keys for both ends. It may return more than are needed.
+/// pairs of keys for both ends. It may return more keys than the walk needs.
 #[derive(Clone, Debug)]
 pub struct Seed {
     pub rel: Rel,
@@ -144,8 +145,9 @@ impl Walk {
         self.mode == PathMode::Trail && self.direction == Direction::Any
     }
 
-    /// Returns the path selector to use, given which output columns are needed. If neither the paths nor their count
-    /// matter, it chooses `ANY SHORTEST`. A breadth-first search then finds one path for each pair of end vertices.
+    /// Returns the path selector for the walk, given which output columns are needed. If the query needs neither the paths
+    /// themselves nor their number, it returns `ANY SHORTEST`. A breadth-first search then finds one path for each pair of
+    /// end vertices.
     pub fn selector_for(&self, is_wanted: impl Fn(&ColumnId) -> bool) -> Option<Selector> {
         let is_one_enough = self.is_set && !self.arrays.iter().any(|(id, _)| is_wanted(id));
         match self.selector {
@@ -175,8 +177,8 @@ impl Rel {
         }
     }
 
-    /// Sets [`Walk::is_set`] on the walks in the tree. `is_set` says whether duplicate rows of this relation make no
-    /// difference.
+    /// Sets [`Walk::is_set`] on each graph walk in the tree whose duplicate rows cannot affect the result. `is_set` says
+    /// whether the consumer of this relation ignores duplicate rows.
     pub fn mark_walks(&mut self, is_set: bool) {
         let ignores_copies = |call: &AggregateCall| {
             call.distinct || matches!(call.kind, AggregateKind::Min | AggregateKind::Max)

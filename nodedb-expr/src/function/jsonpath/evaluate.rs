@@ -12,22 +12,23 @@ use nodedb_types::{Failure, Result, SqlState, budget};
 use super::layout::Ids;
 use super::moment::Moment;
 
-/// Parses the text of a JSON number. A number beyond the limits of `numeric` is an error that can be suppressed.
+/// Parses the text of a JSON number. A number beyond the limits of `numeric` gives a suppressible JSON path error.
 pub(super) fn parse_number(digits: &str) -> Outcome<Numeric> {
     budget::spend(16 * digits.len());
     Numeric::parse(digits).map_err(Stop::Error)
 }
 
-/// Converts the result of arithmetic to a JSON number. Its failure becomes an error that can be suppressed.
+/// Converts the result of an arithmetic operation to a JSON number. If the operation failed, returns a suppressible JSON
+/// path error.
 pub(super) fn json_number(result: Result<Numeric>) -> Outcome<Json> {
     Ok(Json::Number(result.map_err(Stop::Error)?.to_string()))
 }
 
-/// Why an evaluation ends early.
+/// The reason why the evaluation of a JSON path ends early.
 pub(super) enum Stop {
     /// The caller needs no more items.
     Done,
-    /// An error that can be suppressed. Inside a predicate, it makes the result unknown.
+    /// A JSON path error that the caller may suppress. Inside a predicate, it makes the result unknown.
     Error(Failure),
     Fatal(Failure),
 }
@@ -77,7 +78,8 @@ pub(super) struct Scope<'a> {
     current: Item<'a>,
     /// The length of the array whose subscript is evaluated.
     length: usize,
-    /// Whether a path step that does not apply to its item yields nothing instead of an error.
+    /// Whether to ignore structural errors. If so, a JSON path step that does not apply to its item yields nothing instead
+    /// of failing.
     pub is_tolerant: bool,
 }
 
@@ -85,7 +87,8 @@ pub(super) struct Evaluator<'a> {
     /// The JSON document, and the object that holds the path's variables.
     pub roots: [&'a Json; 2],
     pub is_strict: bool,
-    /// The time zone for comparing times with and without a zone. If it is `None`, such a comparison fails.
+    /// The time zone used to compare a time that has a zone with one that has none. If it is `None`, such a comparison
+    /// fails.
     pub zone: Option<TimeZone>,
     pub ids: OnceCell<Ids>,
     /// The number of objects that `.keyvalue()` has created.

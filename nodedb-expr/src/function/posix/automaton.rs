@@ -456,7 +456,7 @@ impl Matcher<'_> {
         starts.unwrap_or_default()
     }
 
-    /// The end of the match that is known to begin at `start`.
+    /// Returns the byte offset at which the regular expression match that begins at `start` ends. A match must begin there.
     pub(super) fn end(&mut self, start: usize) -> Result<usize> {
         let automaton = self.automaton;
         let span = start..self.text.len();

@@ -85,7 +85,8 @@ pub(super) enum Node {
     /// Matches one character of a character class. The class is written in the syntax of the `regex` crate.
     Class(String),
     Assertion(Assertion),
-    /// A lookahead or lookbehind, which tests whether a pattern matches starting or ending at the current position.
+    /// A lookahead or lookbehind. It tests whether a pattern matches directly after or directly before the current
+    /// position.
     Look {
         tree: Box<Tree>,
         is_ahead: bool,

@@ -17,7 +17,7 @@ const ROWS_PER_TURN: usize = 1024;
 #[derive(Clone, Copy)]
 pub(super) enum Framing<'a> {
     ServerSent,
-    /// WebSocket messages. Each carries the name that the client gave the query, stored here as JSON.
+    /// WebSocket messages. The field is the client's name for the live query, encoded as JSON; every message includes it.
     Socket(&'a str),
 }
 
@@ -60,7 +60,8 @@ impl Framing<'_> {
         Ok(counted.attach(text.into_bytes()))
     }
 
-    /// Encodes the event at position `at` of an update that follows a live query's initial rows.
+    /// Encodes the event at position `at` in `update`. Use it for the updates of a live query that come after the initial
+    /// rows.
     pub(super) fn event(self, update: &Update, at: usize, buffers: &Arc<Buffers>) -> Result<Bytes> {
         let event = &update.events[at];
         let mut text = self.begin(event.kind.name()) + ",";

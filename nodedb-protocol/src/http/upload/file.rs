@@ -219,7 +219,8 @@ impl File {
         results.recv().await.ok_or_else(broken_off)?
     }
 
-    /// Streams all rows of the file in pieces. An empty piece marks the end. `names` are the column names from the preview.
+    /// Streams all rows of the uploaded file as chunks of `COPY` text. An empty chunk marks the end. `names` are the column
+    /// names from the upload's preview.
     pub(super) fn rows(
         &self,
         names: Vec<String>,

@@ -27,7 +27,8 @@ use crate::text_file::shape::Shape;
 /// Longest name of a type, bytes.
 const TYPE_BYTES_MAX: usize = 256;
 
-/// The body of a request to import an upload. The names in it are taken literally.
+/// The body of an HTTP request to import an uploaded file into a table. Its table and column names are used exactly as
+/// written.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Import {

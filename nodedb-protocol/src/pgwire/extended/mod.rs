@@ -129,8 +129,8 @@ pub struct Portal {
 /// The work that remains for a message after [`Extended::at_once`] has done the part that needs no waiting.
 pub enum NextStep {
     Nothing,
-    /// The caller must [`execute`] this portal and then call [`Extended::ran`]. If `ends` is true, the portal was deferred
-    /// until the current Sync message, and the session is ready for the next query afterwards.
+    /// The caller must [`execute`] this portal and then call [`Extended::ran`]. `ends` is true if the portal's execution
+    /// was deferred until the current Sync message. In that case the session is ready for the next query afterwards.
     Run {
         portal: Rc<Portal>,
         rows_max: u32,
@@ -283,8 +283,8 @@ impl Extended {
             })
     }
 
-    /// Finishes a portal that was deferred until its Sync: reports its error, if any, and tells the client that the session
-    /// is ready. Returns an error only if the connection must end.
+    /// Finishes the run of a portal whose execution was deferred until a Sync message. Reports the run's error, if any, and
+    /// tells the client that the session is ready. Returns an error only if the connection must end.
     pub(super) fn ended(
         &mut self,
         run: Result<(), Stop>,

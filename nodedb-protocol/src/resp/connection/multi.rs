@@ -51,7 +51,7 @@ impl Client {
         OK
     }
 
-    /// Runs what was queued since `MULTI`, and then notifies subscribers and blocked clients.
+    /// Implements `EXEC`: runs the commands queued since `MULTI`, and then notifies subscribers and blocked clients.
     pub(super) async fn execute(&mut self) -> Reply {
         let Some(queued) = self.queued.take() else {
             return Reply::error("ERR EXEC without MULTI");

@@ -119,8 +119,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Gives a separate column to each grouping key that is a constant or equals an earlier key. Otherwise the select list
-    /// item that names such a key could not be matched to it by comparing expressions.
+    /// Assigns its own column to each grouping key that is a constant or a duplicate of an earlier key. This is needed
+    /// because select list items are matched to keys by comparing expressions, which is ambiguous for such keys.
     pub(super) fn separate_keys(&mut self, keys: &mut Keys, select_list: &mut [(String, Expr)]) {
         let Some(sets) = &keys.sets else {
             let mut distinct: Vec<Expr> = Vec::new();

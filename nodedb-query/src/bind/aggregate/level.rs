@@ -23,8 +23,8 @@ fn columns_of(scope: &Scope) -> impl Iterator<Item = ColumnId> {
     columns.map(|c| c.id)
 }
 
-/// Returns the scope of the outer query that an aggregate call over these expressions belongs to. `None` if the call
-/// belongs to the current query.
+/// Determines which query an aggregate call belongs to, from the columns that its expressions (`list`) reference. Returns
+/// the scope of that outer query, or `None` if the call belongs to the current query.
 pub(super) fn outer_owner<'e>(
     levels: &Levels,
     list: impl Iterator<Item = &'e Expr>,

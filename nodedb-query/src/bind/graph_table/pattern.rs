@@ -26,13 +26,14 @@ pub(super) struct Variable {
     /// The variable's name, or `None` if the vertex or edge pattern has none.
     pub name: Option<String>,
     pub kind: Kind,
-    /// The element tables that have one of the variable's labels. The variable has the properties of these tables.
+    /// The vertex or edge tables that have one of the pattern variable's labels. The variable has the properties of these
+    /// tables.
     pub labelled: Vec<usize>,
     /// The element tables that satisfy the labels at every occurrence of the variable.
     tables: Vec<usize>,
 }
 
-/// An edge pattern with its variable, and the variables of the vertices on its left and right.
+/// One hop of a graph pattern: an edge pattern, its variable, and the variables of the vertices on its left and right.
 pub(super) struct Hop<'t> {
     pub written: &'t EdgePattern,
     pub edge: usize,
@@ -56,7 +57,8 @@ pub(super) struct Pattern<'t> {
 /// One assignment of element tables to the variables of a graph pattern. It becomes one branch of a `UNION ALL`.
 #[derive(Clone)]
 pub(super) struct Branch {
-    /// The element table of each variable. `None` for a group variable.
+    /// The vertex or edge table that is assigned to each pattern variable. `None` for the variable of a quantified edge
+    /// pattern.
     pub tables: Vec<Option<usize>>,
     /// The edge tables of each hop.
     pub hops: Vec<HopTables>,
@@ -153,8 +155,8 @@ impl<'t> Pattern<'t> {
         Ok(at)
     }
 
-    /// Returns every assignment of element tables in which the edge tables match their vertex tables. Fails with 54001 if
-    /// there are too many.
+    /// Returns every way to assign vertex and edge tables to the graph pattern's variables so that each edge table connects
+    /// its vertex tables. Fails with 54001 if there are too many ways.
     pub(super) fn branches(&self, graph: &PropertyGraph) -> Result<Vec<Branch>> {
         let mut branches = vec![Branch {
             tables: vec![None; self.variables.len()],
@@ -170,8 +172,8 @@ impl<'t> Pattern<'t> {
         Ok(branches)
     }
 
-    /// Returns an arbitrary assignment of element tables. It supplies the column types for a pattern that can match
-    /// nothing.
+    /// Returns an arbitrary assignment of vertex and edge tables to the graph pattern's variables. It is used to find the
+    /// column types of a pattern that can never match.
     pub(super) fn some_branch(&self) -> Branch {
         let table = |v: &Variable| (v.kind != Kind::Group).then(|| v.labelled[0]);
         let hop = |hop: &Hop<'_>| HopTables {
@@ -239,7 +241,8 @@ impl<'t> Pattern<'t> {
 }
 
 impl Branch {
-    /// Returns the element table assigned to a variable, which must not be a group variable.
+    /// Returns the vertex or edge table that is assigned to a pattern variable. The variable must not belong to a
+    /// quantified edge pattern.
     pub(super) fn table(&self, variable: usize) -> usize {
         self.tables[variable].unwrap_or_default()
     }

@@ -22,7 +22,8 @@ pub(super) struct OpenWalk {
     pub walk: Walk,
     /// The walk's edge tables, each with its position in the graph and its bound expressions.
     pub edges: Vec<(usize, ElementRows)>,
-    /// Placeholder columns for the properties of the group variable. No operator produces them.
+    /// Placeholder columns for the properties of the quantified edge pattern's variable (a group variable). No operator
+    /// produces these columns.
     pub group: Vec<NamedColumn>,
 }
 
@@ -215,9 +216,9 @@ fn vertex_table(
     })
 }
 
-/// Adds an output array with one element per edge to a graph walk. The callback `element` builds an element. It
-/// receives the edge table's position, that table's expressions, and the end (0 for source, 1 for destination) at which
-/// the path leaves the edge.
+/// Adds an output array to a graph walk, with one element for each edge of a path. The callback `element` builds the
+/// expression for an element. Its arguments are the edge table's position, that table's bound expressions, and the end at
+/// which the path exits the edge (0 for source, 1 for destination).
 pub(super) fn array_of<'a>(
     binder: &mut Binder<'a>,
     open: &mut OpenWalk,

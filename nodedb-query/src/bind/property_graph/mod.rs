@@ -21,7 +21,8 @@ use super::{Binder, resolve, view};
 
 pub use define::graph_of;
 
-/// A graph that a statement names, with its stored query parsed.
+/// A property graph that a statement references. It holds the graph's definition and the parsed queries for its vertex and
+/// edge tables.
 pub(super) struct NamedGraph {
     pub definition: Arc<PropertyGraph>,
     queries: Vec<ElementQuery>,
@@ -30,7 +31,7 @@ pub(super) struct NamedGraph {
 
 /// A bound read of a graph's vertex or edge table. Its expressions refer to the columns of `rel`.
 pub(super) struct ElementRows {
-    /// The table with its row policies, or the query of a view.
+    /// The relation that produces the vertices or edges: a table filtered by its row policies, or the query of a view.
     pub rel: Rel,
     /// The element's key. For an edge table without a key, it is the row's identity as `bytea`.
     pub key: Vec<Expr>,

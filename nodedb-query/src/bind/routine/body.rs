@@ -157,8 +157,8 @@ const TEXT_COLUMN: ResultColumn = ResultColumn {
     },
 };
 
-/// Returns the text of a statement in an unquoted routine body, with its names resolved. Adds the objects that it
-/// references to [`Routine::requires`].
+/// Returns the SQL text of one statement of an unquoted routine body, with its names resolved. Adds the objects that the
+/// statement references to [`Routine::requires`].
 pub(super) fn resolved(
     routine: &mut Routine,
     statement: &ast::Statement,

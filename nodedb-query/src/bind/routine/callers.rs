@@ -16,7 +16,7 @@ use crate::bind::write::trigger;
 use crate::bind::{Binder, define, domain, policy};
 use crate::context::BindContext;
 
-/// A stored text that can call routines.
+/// A stored definition that can call routines, such as a view, a row policy or a default.
 #[derive(Clone, Copy)]
 pub enum CallSite<'a> {
     View(&'a View),
@@ -24,7 +24,7 @@ pub enum CallSite<'a> {
     Default(&'a str),
     /// The condition of a trigger.
     When(&'a Collection, &'a str),
-    /// A check, a generated column or a part of an index.
+    /// An expression over a table's row: a check constraint, a generated column or a part of an index definition.
     OfRow(&'a Arc<Collection>, &'a str),
     /// A constraint of a domain, with the domain's base type.
     OfValue(DataType, &'a str),
@@ -33,7 +33,8 @@ pub enum CallSite<'a> {
 }
 
 impl RoutineState {
-    /// Whether the binder is in a per-row expression of a table's definition, and not in a body that is inlined into one.
+    /// Whether the binder is directly in a table's per-row expression, such as a check constraint. Returns false inside an
+    /// inlined function body.
     pub(in crate::bind) fn is_in_row_expression(&self) -> bool {
         self.is_of_row && self.inlining.is_empty()
     }

@@ -61,8 +61,8 @@ pub(super) struct RoutineState {
     is_unchecked: bool,
     /// An unquoted body is inlined, see [`super::Variables::is_resolved`].
     is_resolved: bool,
-    /// Whether inlined function bodies ignore the session's search path. They then use the function's own schema and
-    /// `public`.
+    /// If true, inlined function bodies look up names in the function's own schema and in `public`, not in the session's
+    /// search path.
     pub ignores_session_path: bool,
     /// Each routine that was called, and whether the text that is being resolved names it.
     called: Vec<(CollectionId, bool)>,
@@ -97,8 +97,8 @@ enum Choice {
 }
 
 impl Binder<'_> {
-    /// Runs `bind` for a per-row expression of a table's definition, which the cores evaluate. Set `is_unchecked` if the
-    /// expression will only be compared with another one and never evaluated.
+    /// Runs `bind` for a table's per-row expression, such as a check constraint, which the cores evaluate. Set
+    /// `is_unchecked` if the expression will only be compared with another one and never evaluated.
     pub(super) fn of_row<T>(&mut self, is_unchecked: bool, bind: impl FnOnce(&mut Self) -> T) -> T {
         let state = &mut self.statement.routines;
         let around = (state.is_of_row, state.is_unchecked);
@@ -193,7 +193,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The routines that a name can mean, each with the place of its schema in the search path.
+    /// Returns the routines that a name can refer to, each with the position of its schema in the search path.
     pub(in crate::bind) fn routines_called(
         &self,
         written: &ast::ObjectName,
@@ -467,7 +467,7 @@ impl Binder<'_> {
         })
     }
 
-    /// Notes a call of a routine, or of a function of an extension.
+    /// Records that the statement calls the routine or extension function with this id.
     pub(super) fn note_called(&mut self, id: CollectionId) {
         if !self.statement.routines.is_unchecked {
             self.statement

@@ -16,7 +16,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState};
 pub(super) enum Wanted {
     Is(DataType),
     Polymorphic(Polymorphic),
-    /// No type is required, because a built-in function has already accepted the argument.
+    /// The argument needs no particular type, because a built-in function has already accepted it.
     Any,
 }
 
@@ -45,7 +45,7 @@ impl Wanted {
     }
 }
 
-/// The arguments of a call, without their values.
+/// A description of a call's arguments for overload resolution, without their values.
 pub(super) struct Given {
     /// The type of each argument. `None` for a literal or parameter of unknown type.
     pub types: Vec<Option<DataType>>,
@@ -182,8 +182,8 @@ impl Actual {
         }
     }
 
-    /// Returns the concrete type for `wanted`. Fails with 42804 if it is polymorphic and all its arguments have unknown
-    /// types.
+    /// Returns the concrete type for the parameter type `wanted`. Fails with 42804 if `wanted` is polymorphic and all the
+    /// arguments that could determine it have unknown types.
     pub(super) fn resolve(self, wanted: Wanted) -> Result<DataType> {
         let polymorphic = match wanted {
             Wanted::Is(data_type) => return Ok(data_type),

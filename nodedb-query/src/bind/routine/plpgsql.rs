@@ -71,7 +71,7 @@ pub fn row_type(name: &ast::ObjectName, context: &BindContext<'_>) -> Result<Row
     )
 }
 
-/// `table.column%TYPE`.
+/// Resolves the PL/pgSQL type `table.column%TYPE`.
 pub fn column_type(
     table: &ast::ObjectName,
     column: &str,

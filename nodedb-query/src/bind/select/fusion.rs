@@ -34,7 +34,7 @@ pub(super) struct Fusion {
     pub key: Expr,
     /// `k` and the weights.
     options: Vec<Expr>,
-    /// For each ranking, its sort key and an expression for the keys of its top rows.
+    /// The rankings to fuse. Each has a sort key, and an expression that yields the row keys of its top rows.
     pub rankings: Vec<(SortKey, Expr)>,
 }
 
@@ -58,8 +58,8 @@ impl Fusion {
     }
 }
 
-/// Builds the condition that a row takes part in an `rrf` ranking. `value` must be above 0 if it is a text score, and must
-/// be a number if it is a distance.
+/// Builds the condition under which a row takes part in an `rrf` ranking by `value`. A text score must be above 0, and a
+/// distance must not be NULL or NaN.
 pub(super) fn is_ranked(value: Expr, descending: bool) -> Expr {
     let (op, bound) = match descending {
         true => (CompareOp::Gt, 0.0),

@@ -5,7 +5,7 @@ use nodedb_expr::function::compare::require_equality;
 use super::*;
 use crate::bind::{collation, document};
 
-/// Fails with 42P10 unless the order begins with the expressions of `DISTINCT ON`.
+/// Fails with 42P10 unless `ORDER BY` begins with the expressions of `DISTINCT ON`.
 pub(super) fn check_distinct_on(on: &[Expr], keys: &[SortKey]) -> Result<()> {
     let leading = keys.iter().take_while(|key| on.contains(&key.expr)).count();
     let is_leading = |e: &Expr| keys[..leading].iter().any(|key| key.expr == *e);

@@ -75,8 +75,7 @@ pub(super) fn aggregate_of(
     }
 }
 
-/// Builds an expression for `LIMIT` plus `OFFSET`, or for `least` if that is greater. The expression is NULL if there is no
-/// limit.
+/// Builds an expression for the greater of `LIMIT + OFFSET` and `least`. The expression is NULL if the query has no limit.
 pub(super) fn page_end(limits: &Limits, least: i64) -> Expr {
     let count = |e: &Option<Expr>| e.clone().unwrap_or(null(DataType::Int8));
     let arguments = vec![count(&limits.limit), count(&limits.offset), bigint(least)];
@@ -93,7 +92,7 @@ pub(super) fn sole_table(rel: &Rel) -> Option<&Scan> {
     }
 }
 
-/// Visits the scans of a tree, but not those of its subqueries.
+/// Calls `f` for each scan in a relational tree, except for the scans in subqueries.
 pub(super) fn own_scans(rel: &mut Rel, f: &mut dyn FnMut(&mut Scan)) {
     if let Rel::Scan(scan) = rel {
         f(scan);
@@ -115,7 +114,7 @@ fn size(rel: &Rel) -> usize {
     nodes
 }
 
-/// A call of `rrf` or `facet`; `None` for another function.
+/// Binds a call of `rrf` or `facet`. Returns `None` for any other function.
 pub(in crate::bind) fn bind_call(
     binder: &mut Binder<'_>,
     name: &str,
@@ -212,8 +211,8 @@ pub(super) fn extended(statement: &Statement, mut rel: Rel, more: Vec<(ColumnId,
     }
 }
 
-/// Builds a scalar subquery that computes `value` from the single row of `rel` before the main query runs. Fails with
-/// 0A000 if that is not possible, or if the relation is volatile. `what` names the feature in the error.
+/// Builds a scalar subquery that computes `value` from the single row of `rel`, before the main query runs. Fails with
+/// 0A000 if the subquery would be volatile, correlated or part of a recursion. `what` names the feature in that error.
 pub(super) fn scalar(binder: &mut Binder<'_>, rel: Rel, value: Expr, what: &str) -> Result<Expr> {
     let column = (binder.column_id(), value.data_type());
     let mut rel = Rel::Project {

@@ -10,16 +10,18 @@ use nodedb_types::Value;
 /// Facts about the columns of all queries in a statement, by column id.
 #[derive(Default)]
 pub(in crate::bind) struct ColumnFacts {
-    /// The columns that clients see as a type of the catalog.
+    /// The columns that are reported to clients with a PostgreSQL catalog type, such as `oid` or `regclass`.
     pub catalog_types: HashMap<ColumnId, CatalogType>,
-    /// The columns that stand for an expression. For a column of `USING`, that is a cast or the side that is not NULL.
+    /// The columns that are shorthand for an expression, with that expression. For example, a `JOIN … USING` column expands
+    /// to a cast, or to whichever side is not NULL.
     pub merged_values: HashMap<ColumnId, Expr>,
-    /// The columns of queries that hold fields of documents.
+    /// The ids of the query columns whose values are document fields.
     pub fields: HashSet<ColumnId>,
 }
 
 impl ColumnFacts {
-    /// What clients see a column as, also where a subquery or a CASE passes it on.
+    /// Returns the catalog type, such as `oid` or `regclass`, that is reported to clients for an expression. The type
+    /// carries through scalar subqueries, `CASE` and `COALESCE`.
     pub fn shown_as(&self, e: &Expr) -> Option<CatalogType> {
         match e {
             Expr::Column { id, .. } => self.catalog_types.get(id).copied(),
@@ -40,7 +42,8 @@ impl ColumnFacts {
         }
     }
 
-    /// What clients see all of these as, NULLs apart.
+    /// Returns the catalog type, such as `oid`, that is reported to clients for all of `values`, or `None` if they do not
+    /// share one. NULL constants are ignored.
     pub fn shown_in_common(&self, values: &mut dyn Iterator<Item = &Expr>) -> Option<CatalogType> {
         let values = values.filter(|value| value.constant() != Some(&Value::Null));
         let mut shown = values.map(|value| self.shown_as(value));

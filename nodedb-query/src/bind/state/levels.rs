@@ -11,7 +11,7 @@ use crate::bind::from::Cte;
 use crate::bind::gaps::Gaps;
 use crate::bind::name::Scope;
 
-/// Where aggregates or window functions are not allowed.
+/// A part of a query in which aggregates or window functions are not allowed. Error messages name it.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::bind) enum Clause {
     Named(&'static str),
@@ -23,26 +23,28 @@ pub(in crate::bind) enum Clause {
     Other,
 }
 
-/// What one query collects while its clauses are bound. A list of calls is `None` where such calls are not allowed.
+/// The aggregate, window and set-returning calls and other state that the binder collects for one query level. A list of
+/// calls is `None` while calls of that kind are not allowed.
 #[derive(Default)]
 pub(in crate::bind) struct Level {
-    /// The aggregate calls. Set while expressions above a `GROUP BY` are bound.
+    /// The query's grouping and aggregate calls. It is set while the binder is in expressions that are evaluated after
+    /// `GROUP BY`.
     pub grouping: Option<Grouping>,
     /// The calls of window functions.
     pub windows: Option<Vec<(ColumnId, WindowCall)>>,
-    /// Set when the query has a row for every bucket of time.
+    /// The gap-filling state of a query that uses `time_bucket_gapfill` to return a row for every time bucket.
     pub gaps: Option<Gaps>,
     /// The calls of set-returning functions. Set while a select list is bound.
     pub sets: Option<Vec<(ColumnId, SetCall)>>,
-    /// The types of the columns that the next select list goes into. Literals in it take them.
+    /// The types of the target columns that will receive the next select list. Literals in that list take these types.
     pub into: Option<Vec<DataType>>,
-    /// The completed windows that the `WINDOW` clause names.
+    /// The windows that the `WINDOW` clause defines, each with its name and its complete specification.
     pub named_windows: Vec<(String, ast::WindowSpec)>,
-    /// The clause that an error names when a call is not allowed.
+    /// The clause being bound. It is named in the error for an aggregate or window call that is not allowed there.
     pub clause: Clause,
 }
 
-/// How a level is nested in the one below it. Every level has its own aggregates and window functions.
+/// How a query level is nested in the enclosing level. Every level has its own aggregates and window functions.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::bind) enum Nesting {
     /// A subquery. An aggregate in it may belong to the enclosing query.
@@ -92,7 +94,7 @@ impl Outer {
     }
 }
 
-/// The scopes and levels that [`Levels::hide`] has taken out of sight.
+/// The scopes and query levels that [`Levels::hide`] has temporarily removed.
 pub(in crate::bind) struct Hidden {
     scopes: Vec<Scope>,
     outer: Vec<Outer>,
@@ -101,20 +103,22 @@ pub(in crate::bind) struct Hidden {
 /// The query that is being bound, the queries around it, and the names that they bring into scope.
 #[derive(Default)]
 pub(in crate::bind) struct Levels {
-    /// The top of the stack.
+    /// The innermost query level, which is being bound now.
     pub current: Level,
     /// The rest of the stack, outermost first.
     outer: Vec<Outer>,
     /// The relations in scope, outermost first. A level may open several scopes, as a join does.
     pub scopes: Vec<Scope>,
-    /// The first scope of the `FROM` clause that is being bound. Only a `LATERAL` item sees the scopes from here on.
+    /// The index in `scopes` at which the current `FROM` clause begins. This scope and later ones are visible only to
+    /// `LATERAL` items.
     pub from_start: usize,
     /// The common table expressions in scope, outermost first.
     pub ctes: Vec<Cte>,
 }
 
 impl Levels {
-    /// Enters a level. The caller must call [`Levels::pop`] on every path, because binding may go on after an error.
+    /// Enters a nested query level. The caller must call [`Levels::pop`] on every path, because binding may go on after an
+    /// error.
     pub fn push(&mut self, nesting: Nesting) {
         let mut level = mem::take(&mut self.current);
         nesting.swap_shared(&mut level, &mut self.current);
@@ -126,7 +130,8 @@ impl Levels {
         });
     }
 
-    /// Leaves the level of the last [`Levels::push`], and drops what that level did not share.
+    /// Leaves the query level that the last [`Levels::push`] entered. Its state is dropped, except for the fields that it
+    /// shares with the enclosing level.
     pub fn pop(&mut self) {
         if let Some(mut outer) = self.outer.pop() {
             outer
@@ -136,7 +141,8 @@ impl Levels {
         }
     }
 
-    /// Hides all but the outermost `scopes` scopes. It also hides their queries, so no aggregate can belong to those.
+    /// Hides the inner scopes, so that only the outermost `scopes` stay visible. The queries that own the hidden scopes are
+    /// hidden too, so no aggregate can be assigned to them.
     pub fn hide(&mut self, scopes: usize) -> Hidden {
         let first = self
             .outer
@@ -154,13 +160,15 @@ impl Levels {
         self.scopes.extend(hidden.scopes);
     }
 
-    /// Returns the aggregates of the enclosing queries, outermost first, each with the query's number of open scopes.
+    /// Returns the grouping state of each enclosing query, outermost first. Each is paired with the number of scopes that
+    /// are open in that query.
     pub fn outer_groupings(&self) -> impl DoubleEndedIterator<Item = (usize, &Grouping)> {
         let queries = self.outer.iter().filter(|outer| outer.takes_aggregates());
         queries.filter_map(|outer| Some((outer.scopes, outer.level.grouping.as_ref()?)))
     }
 
-    /// Returns the aggregates of the enclosing query that owns `scope`. `None` if it cannot have any at this point.
+    /// Returns the grouping state of the enclosing query that owns `scope`. Returns `None` if that query does not allow
+    /// aggregates at this point.
     pub fn outer_grouping_mut(&mut self, scope: usize) -> Option<&mut Grouping> {
         let owner = self
             .outer

@@ -11,17 +11,18 @@ use nodedb_types::{DataType, Failure, Result, SqlState};
 pub(in crate::bind) struct Parameters {
     /// The type of each parameter. `None` until it is declared or inferred.
     pub types: Vec<Option<DataType>>,
-    /// The type of the catalog that clients see each parameter as, if any. It may be shorter than `types`.
+    /// For each parameter, the catalog type (such as `oid`) that is reported to clients, if any. This list may be shorter
+    /// than `types`.
     pub shown: Vec<Option<CatalogType>>,
-    /// The parameters that are text only because nothing but fields of documents has stood beside them.
+    /// The parameters that defaulted to `text`, because so far they have been used only together with document fields.
     pub open: HashSet<usize>,
     /// The parameters that were used where any type is accepted, before their own type was inferred.
     pub untyped: Vec<usize>,
 }
 
 impl Parameters {
-    /// The type of each parameter. 42P18 for one that has none, 42P08 for one that was used before its
-    /// type was known.
+    /// Returns the type of each parameter. Fails with 42P18 if a parameter has no type, and with 42P08 if one was used
+    /// before its type was known.
     pub fn final_types(&self) -> Result<Vec<DataType>> {
         let is_late = |at: &&usize| self.types[**at].is_some();
         if let Some(at) = self.untyped.iter().find(is_late) {
@@ -44,7 +45,7 @@ impl Parameters {
             .collect()
     }
 
-    /// A parameter without a type takes that of what it stands beside, in a client's eyes too.
+    /// If `e` is a parameter that has no type yet, records `shown` as the catalog type to report to clients for it.
     pub fn show_as(&mut self, e: &Expr, shown: Option<CatalogType>) {
         let (Expr::Unknown(Unknown::Parameter(index)), Some(shown)) = (e, shown) else {
             return;

@@ -6,7 +6,8 @@ use nodedb_types::name::SearchPath;
 use nodedb_types::schema::View;
 use nodedb_types::{CollectionId, RelationName};
 
-/// How the names and literals of the current text are read. It changes while a view, a policy or a default is expanded.
+/// The rules for reading names and literals in the SQL text being bound. They change while a view, a policy or a default is
+/// expanded.
 pub(in crate::bind) struct Source {
     /// Where names without a schema are looked up.
     pub path: Arc<SearchPath>,
@@ -14,11 +15,11 @@ pub(in crate::bind) struct Source {
     pub view: Option<Arc<View>>,
     /// The relations that the text names in `FROM`, each with its number of columns.
     pub reads: Vec<(RelationName, usize)>,
-    /// What the row policy that is being bound read when it was created.
+    /// The relations that the current row policy read when it was created, each with its number of columns at that time.
     pub policy_reads: Option<Vec<(RelationName, usize)>>,
     /// The collections whose policies are being bound.
     pub guarding: Vec<CollectionId>,
-    /// Whether the text is stored, so that its literals must mean the same in every session.
+    /// Whether the text is a stored definition. Its literals must then mean the same in every session.
     pub is_stored: bool,
     /// Whether the text is that of an existing view or policy. Its literals were checked when it was created.
     pub is_existing: bool,
@@ -27,7 +28,7 @@ pub(in crate::bind) struct Source {
 }
 
 impl Source {
-    /// The source of a statement's own text, whose names are looked up along `path`.
+    /// Creates the state for binding a statement's own text. Unqualified names are looked up along `path`.
     pub fn new(path: Arc<SearchPath>) -> Source {
         Source {
             path,

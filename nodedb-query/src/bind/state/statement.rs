@@ -18,13 +18,13 @@ use crate::bind::with::Effects;
 /// Most relations that one statement may come to name, its views and CTEs expanded.
 const RELATIONS_MAX: u32 = 1000;
 
-/// What the statement's expressions call, as far as its session must prepare for it.
+/// The kinds of calls in a statement for which the session must prepare: sequence functions, advisory locks and routines.
 #[derive(Default)]
 pub(in crate::bind) struct Calls {
     pub sequences: bool,
-    /// Functions of advisory locks.
+    /// Whether the statement calls an advisory lock function.
     pub locks: bool,
-    /// Routines that the session runs.
+    /// Whether the statement calls a routine that the session must run.
     pub routines: bool,
 }
 
@@ -43,11 +43,11 @@ pub(in crate::bind) struct Statement {
     pub last_column: u32,
     /// The id of the newest scan.
     last_scan: u32,
-    /// The number of expressions that were bound, including those within others.
+    /// The number of expressions bound so far, including subexpressions.
     pub expressions: usize,
     /// The number of `WITH` clauses that were bound.
     pub with_clauses: usize,
-    /// For each scan id: what its indexes must tell about its rows.
+    /// Maps each scan id to the per-row values that an index must supply for that scan, such as `bm25_score`.
     pub extras: HashMap<u32, Vec<Extra>>,
     /// The column defaults that were bound. All rows of an `INSERT` share them.
     pub defaults: HashMap<(CollectionId, usize), Expr>,
@@ -82,7 +82,7 @@ impl Statement {
         Ok(self.last_scan)
     }
 
-    /// Puts what indexes must tell about rows into the scans that give them.
+    /// Adds to each scan in `rel` the per-row values that an index must supply for it, such as `bm25_score`.
     pub fn attach_extras(&self, rel: &mut Rel) {
         let extras = &self.extras;
         if extras.is_empty() {

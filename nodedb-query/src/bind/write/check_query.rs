@@ -23,8 +23,8 @@ fn needs_query(condition: &Expr) -> bool {
 }
 
 impl Conditions {
-    /// Takes over all the row policy checks in `policies` if any of them has a subquery or calls a routine. Returns the
-    /// checks that the caller must still run row by row.
+    /// Moves all the row policy checks into this list if any of them has a subquery or calls a routine. Returns the checks
+    /// that the caller must still run row by row.
     pub fn take_policies(&mut self, rows: Checked, policies: Vec<RowCheck>) -> Vec<RowCheck> {
         if !policies.iter().any(|(_, e)| needs_query(e)) {
             return policies;
@@ -35,8 +35,8 @@ impl Conditions {
         vec![(None, Expr::bool(true))]
     }
 
-    /// Takes over `allowed` if it has a subquery or calls a routine. Otherwise returns it, to be checked row by row.
-    /// `allowed` is the row policy condition on the existing rows that an upsert may change.
+    /// Adds `allowed` to this list if it has a subquery or calls a routine. Otherwise returns it for the caller to check
+    /// row by row. `allowed` is the row policy condition on the existing rows that an upsert may change.
     pub fn take_allowed(&mut self, allowed: Expr) -> Option<Expr> {
         if !needs_query(&allowed) {
             return Some(allowed);
@@ -46,8 +46,8 @@ impl Conditions {
         None
     }
 
-    /// Returns a copy of the conditions that applies to inserted rows. It is used for the rows that an `UPDATE` moves into
-    /// another partition.
+    /// Copies the conditions, and marks each as applying to inserted rows. The copy checks the rows that an `UPDATE` moves
+    /// into another partition.
     pub fn of_moved_rows(&self) -> Conditions {
         let all = self.0.iter().cloned();
         Conditions(

@@ -16,8 +16,8 @@ use crate::bind::{Binder, define, document, type_of};
 /// What makes an object of names and values.
 const OBJECT: &str = "jsonb_build_object";
 
-/// For each target of an `INSERT`, the name of the document field, or `None` if the target is a column. In the list of
-/// target positions, a field has the position of the document column.
+/// For each target of an `INSERT`, the name of the document field, or `None` if the target is a column. The parallel list
+/// of column positions has the document column's position for each field.
 pub(super) type Fields = Vec<Option<String>>;
 
 fn text(value: &str) -> Expr {
@@ -102,7 +102,7 @@ impl AssignedPath {
     }
 }
 
-/// Fills the column values `given` of an inserted row from a whole document or from individual fields. `at` is the
+/// Fills `given`, the column values of an inserted row, from a whole document or from individual fields. `at` is the
 /// position of the document column.
 pub(super) fn row_of(
     binder: &mut Binder<'_>,

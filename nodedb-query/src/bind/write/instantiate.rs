@@ -512,8 +512,8 @@ impl WriteTemplate {
     }
 }
 
-/// Returns the condition of an `UPDATE` or `DELETE`, if the statement reads only the rows that it changes and does not
-/// change their keys.
+/// Returns the `WHERE` condition of a simple `UPDATE` or `DELETE`. Returns `None` if the statement changes a key column, or
+/// if it reads rows other than those that it changes.
 pub(super) fn own_condition(
     rel: &Rel,
     scan: &Scan,

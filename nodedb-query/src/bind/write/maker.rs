@@ -218,8 +218,8 @@ impl RowMaker {
         Ok(())
     }
 
-    /// Finishes the row that `begin` started: computes defaults and generated columns, and runs the checks. After an
-    /// interruption, another call resumes with the remaining defaults.
+    /// Finishes the row that `begin` started: computes defaults and generated columns, and runs the checks. If the call is
+    /// interrupted, calling it again continues with the remaining defaults.
     pub fn complete(&mut self, given: &mut [Value]) -> Result<NewRow<'_>> {
         if self.values.len() < self.cells.len() {
             let all = Given::new(given, &self.environment);
@@ -247,7 +247,7 @@ impl RowMaker {
         Ok(self.last())
     }
 
-    /// The row that [`RowMaker::make`] has made last.
+    /// Returns the row that [`RowMaker::make`] built most recently.
     pub fn last(&self) -> NewRow<'_> {
         NewRow {
             values: Some(&self.values),

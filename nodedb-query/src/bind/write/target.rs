@@ -91,7 +91,8 @@ impl Target {
         }
     }
 
-    /// The rows that `UPDATE` and `DELETE` can find, before row policies.
+    /// Builds the relation of the target's rows that an `UPDATE` or `DELETE` can see. It includes the filters of views, but
+    /// not row policies.
     pub fn rows(&self) -> Rel {
         let mut rel = self
             .instead
@@ -109,7 +110,7 @@ impl Target {
         rel
     }
 
-    /// The conditions that `WITH CHECK OPTION` puts on written rows, the innermost view's first.
+    /// Returns the conditions that `WITH CHECK OPTION` puts on written rows, starting with the innermost view.
     pub fn check_options(&self) -> Vec<(Violation, Expr)> {
         let (mut checks, mut is_cascaded) = (Vec::new(), false);
         for Level {
@@ -127,8 +128,8 @@ impl Target {
         checks
     }
 
-    /// For an `INSERT` into a view, returns the base table positions of the view's columns, stopping at the first read-only
-    /// column. Returns `None` if the target is a table.
+    /// Maps the columns of a view to their positions in the base table, for an `INSERT`. The list ends before the first
+    /// read-only column. Returns `None` if the target is a table.
     pub fn leading_columns(&self) -> Option<Vec<usize>> {
         let positions = self.views.first()?.positions.iter();
         Some(positions.map_while(|position| *position).collect())
@@ -304,8 +305,8 @@ impl Binder<'_> {
         Ok(target)
     }
 
-    /// Returns a write target for the history of the table `of`. Fails with 42809 if the table has no history, and with
-    /// 42501 unless the role may erase it.
+    /// Returns a write target for the history of the system-versioned table `of`. Fails with 42809 if the table has no
+    /// history, and with 42501 unless the role may erase that history.
     pub(super) fn history_target(&mut self, of: &Target) -> Result<Target> {
         let table = &of.scan.collection;
         let history = table.history().filter(|_| !of.is_view());
@@ -602,8 +603,8 @@ impl Binder<'_> {
         self.as_writer_of(target, |binder| binder.may_write(table, how, columns))
     }
 
-    /// For a write through a view: if the statement reads any column of the view, marks all columns that the view's query
-    /// references as read. Call this after all of the statement's expressions are bound.
+    /// Records which columns a write reads through views. If the statement reads any column of a view, all columns that the
+    /// view's query references count as read. Call this after all of the statement's expressions are bound.
     pub(super) fn read_through_views(&mut self, target: &Target) {
         for level in &target.views {
             if self.statement.permissions.has_named(&level.columns) {

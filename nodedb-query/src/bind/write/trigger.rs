@@ -22,7 +22,7 @@ use crate::bind::state::Statement;
 use crate::bind::{Binder, resolve};
 use crate::context::BindContext;
 
-/// The ids of a table's columns in the old and in the new row.
+/// The column ids of a table's `OLD` and `NEW` rows in a trigger.
 pub(in crate::bind) struct Versions {
     pub old: Vec<ColumnId>,
     pub new: Vec<ColumnId>,

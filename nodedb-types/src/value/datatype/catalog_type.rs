@@ -106,12 +106,12 @@ impl CatalogType {
         self.entry().1
     }
 
-    /// Its name in `pg_type`.
+    /// The type's name in `pg_type`.
     pub fn catalog_name(self) -> &'static str {
         self.entry().2
     }
 
-    /// Its name in SQL.
+    /// The type's name in SQL.
     pub fn name(self) -> &'static str {
         self.entry().3
     }

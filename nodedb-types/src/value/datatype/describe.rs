@@ -39,7 +39,7 @@ pub mod oid {
     pub const CITEXT: u32 = 16410;
     pub const VARCHAR_ARRAY: u32 = 1015;
     pub const RECORD: u32 = 2249;
-    /// Types that users define, and the row types of relations, have OIDs from here on.
+    /// The lowest OID for user-defined types and for the row types of relations.
     pub const FIRST_USER: u32 = 3 << 28;
 
     /// Returns the OID of the type that the catalog object `id` defines. The OID of the matching array type is one higher.

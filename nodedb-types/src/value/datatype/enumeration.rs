@@ -20,8 +20,8 @@ const GAP: i64 = 1 << 48;
 /// leaves room for thousands of them.
 const INNER_GAP: i64 = 1 << 36;
 
-/// A handle to one version of an enum's labels. All versions of an enum are the same type, so any two handles compare
-/// equal.
+/// A handle to one version of an enum type's list of labels. Any two handles compare equal, so that changing the labels
+/// does not make the enum a different type.
 #[derive(Clone, Copy, Eq, Debug)]
 pub struct Version(pub(super) Handle);
 
@@ -194,7 +194,7 @@ impl Label {
 }
 
 impl LogicalType {
-    /// Creates an enum type without its labels, which is the form that cores and stored rows use.
+    /// Creates an enum type that has only its OID and no labels. Cores and stored rows use this form.
     pub fn unlinked_enum(oid: u32) -> LogicalType {
         LogicalType {
             oid,

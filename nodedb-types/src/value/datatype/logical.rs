@@ -13,7 +13,7 @@ use crate::limits::VECTOR_DIMENSIONS_MAX;
 use crate::row::ValueRef;
 use crate::value::Value;
 
-/// The physical types that a logical type can have.
+/// The physical type in which the values of a logical type are stored.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Storage {
     Int8,
@@ -24,15 +24,15 @@ pub enum Storage {
     Enum(Version),
 }
 
-/// A type that is identified by its OID and encoded as a physical type.
+/// A type that has its own OID but reuses the encoding of a physical type, such as `int8`, `text` or `bytea`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct LogicalType {
     pub(super) oid: u32,
     pub(super) storage: Storage,
 }
 
-/// The stored form of a value of a logical type. `T` is the type for text and `B` the type for bytes; both can be owned or
-/// borrowed.
+/// The stored form of a value of a logical type. The parameter `T` holds text and `B` holds bytes; each can be an owned or
+/// a borrowed type.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Datum<T = String, B = Box<[u8]>> {
     Int8(i64),
@@ -251,7 +251,7 @@ impl<T: AsRef<str>, B: AsRef<[u8]>> LogicalValue<T, B> {
         }
     }
 
-    /// The datum, if the physical type is `int8`.
+    /// Returns the stored integer if the value's physical type is `int8`, and otherwise `None`.
     pub fn number(&self) -> Option<i64> {
         match self.datum {
             Datum::Int8(number) => Some(number),
@@ -340,7 +340,8 @@ impl Value {
 }
 
 impl<'a> ValueRef<'a> {
-    /// [`Value::with_type`] for a borrowed value.
+    /// Like [`Value::with_type`], but for a borrowed value: wraps a decoded physical value as a value of the logical type
+    /// `data_type`.
     #[inline(always)]
     pub(crate) fn with_type(self, data_type: &DataType) -> ValueRef<'a> {
         let (of, datum) = match (self, data_type.unrounded()) {

@@ -46,8 +46,10 @@ pub enum DataType {
     Float8,
     /// `NUMERIC`, or `NUMERIC(precision, scale)` with a precision of at most 38 digits.
     Numeric(Option<(u8, u8)>),
-    /// `NUMERIC(precision, scale)` with more than 38 digits, or with a scale that is negative or above the precision. As
-    /// with [`DataType::Rounded`], only declarations and casts have this type; values and expressions are plain `NUMERIC`.
+    /// A `NUMERIC(precision, scale)` that has more than 38 digits, a negative scale, or a scale above its precision.
+    ///
+    /// Like [`DataType::Rounded`], this type appears only in declarations and casts. Values and expressions have the type
+    /// plain `NUMERIC`.
     WideNumeric(u16, i16),
     /// `TEXT`, or `VARCHAR(n)` with its limit in characters.
     Text(Option<u32>),

@@ -31,7 +31,8 @@ pub enum Physical {
 }
 
 impl DataType {
-    /// The encoding of the type's values. It needs no lookup, so a core can call it for every type.
+    /// Returns the physical type, which determines how values of this type are encoded. It needs no catalog lookup, so
+    /// cores can call it for any type.
     #[inline(always)]
     pub fn physical(&self) -> Physical {
         match *self {
@@ -68,7 +69,7 @@ impl DataType {
         }
     }
 
-    /// Whether a large row can store a value of this type out of line.
+    /// Whether values of this type can be stored out of line when their row is too large.
     pub fn can_be_out_of_line(&self) -> bool {
         matches!(
             self.physical(),

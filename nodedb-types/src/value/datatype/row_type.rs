@@ -25,7 +25,8 @@ pub struct RowType {
 pub struct Field {
     pub name: String,
     pub data_type: DataType,
-    /// The field's column position in an encoded row value. A dropped attribute of a composite type leaves a gap.
+    /// The position of the field in an encoded row value. The position of a dropped attribute stays unused, so there can be
+    /// gaps.
     pub slot: usize,
 }
 
@@ -155,7 +156,7 @@ impl RowType {
         })
     }
 
-    /// Creates a composite type without its fields, which is the form that cores and stored rows use.
+    /// Creates a composite type that has only its OID and no fields. Cores and stored rows use this form.
     pub fn unlinked(oid: u32) -> RowType {
         RowType {
             oid,

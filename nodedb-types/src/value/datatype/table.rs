@@ -95,7 +95,7 @@ pub static TYPES: &[&TypeDefinition] = &[
 /// The comparison operators of a type.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Comparison {
-    /// None: values cannot be compared, grouped, sorted or indexed.
+    /// The type has no comparison operators. Its values cannot be compared, grouped, sorted or indexed.
     None,
     /// `=` and `<>`.
     Equality,
@@ -124,7 +124,8 @@ pub type NormalForm = fn(Datum<&str, &[u8]>) -> Datum;
 
 /// The definition of a type, independent of modifiers such as a length.
 pub struct TypeDefinition {
-    /// The type without modifiers. A type that requires a length has the maximum length here.
+    /// The type that this definition describes, without modifiers. If the type requires a length, the maximum length is
+    /// used.
     pub data_type: DataType,
     pub oid: u32,
     /// The name that PostgreSQL prints, such as `integer`.
@@ -153,8 +154,8 @@ pub struct TypeDefinition {
     /// `text` and in the protocols.
     pub methods: Option<&'static Methods>,
     pub length_modifier: Option<LengthModifier>,
-    /// A function that maps equal values to one canonical datum, by which they are compared, grouped and indexed. Set only
-    /// for a logical type whose equal values can have different datums.
+    /// A function that maps equal values to one canonical stored form, which is used to compare, group and index them. It
+    /// is set only for a logical type in which equal values can be stored differently.
     pub normal_form: Option<NormalForm>,
 }
 

@@ -34,7 +34,8 @@ impl DataType {
         }
     }
 
-    /// The OID of an enum or a named row type; for an array, the OID of such an element type. `None` for other types.
+    /// Returns the OID of an enum or a named row type. For an array of such a type, it returns the element type's OID.
+    /// `None` for other types.
     pub fn user_oid(&self) -> Option<u32> {
         match self.element_or_self() {
             DataType::Logical(logical) if logical.is_enum() => Some(logical.oid),
@@ -43,7 +44,8 @@ impl DataType {
         }
     }
 
-    /// The name of an enum or a named row type; for an array, the name of such an element type. `None` for other types.
+    /// Returns the name of an enum or a named row type. For an array of such a type, it returns the element type's name.
+    /// `None` for other types.
     pub fn user_name(&self) -> Option<RelationName> {
         self.pin()?.0.name.clone()
     }
@@ -65,8 +67,8 @@ impl DataType {
         }
     }
 
-    /// Returns this enum or row type linked to its catalog definition, which `find` looks up by [`DataType::user_oid`].
-    /// `None` if there is no such definition, or if the type is already linked to it.
+    /// Attaches the catalog's definition to this enum or row type, and returns the resulting type. `find` looks up the
+    /// definition by [`DataType::user_oid`]. `None` if no definition is found, or if the type already has that definition.
     pub fn linked(&self, find: impl FnOnce(u32) -> Option<DataType>) -> Option<DataType> {
         let found = find(self.user_oid()?).filter(|found| found.handle() != self.handle())?;
         match self {

@@ -169,8 +169,8 @@ fn number(text: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// Decodes the sort key at the start of `bytes`. Returns the document, whose numbers have lost their trailing zeros, and
-/// the number of bytes read. `None` for bytes that [`encode`] did not write.
+/// Decodes a `jsonb` document from the sort key at the start of `bytes`. Returns the document and the number of bytes read.
+/// Trailing zeros of numbers are not preserved. `None` if [`encode`] did not write these bytes.
 pub fn decode(bytes: &[u8]) -> Option<(Json, usize)> {
     let mut rest = bytes;
     let document = match rest {

@@ -16,7 +16,7 @@ use super::{Json, key_order, quote};
 /// Bytes of an object in which the text of a key is looked for.
 const SEARCHED_BYTES_MAX: usize = 4096;
 
-/// A path: keys of objects and positions in arrays.
+/// A path into a JSON document: a sequence of object keys and array positions.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Path {
     steps: Vec<Step>,

@@ -308,8 +308,10 @@ fn is_number(token: &[u8]) -> bool {
     rest.is_empty()
 }
 
-/// Rewrites a JSON number without an exponent, keeping its decimal places, as PostgreSQL prints a `numeric`. `expansion` is
-/// the number of zeros that may still be added, and is reduced accordingly. `None` if more zeros are needed.
+/// Converts a JSON number to plain decimal notation, as PostgreSQL prints a `numeric`. The decimal places are kept.
+///
+/// `expansion` is the remaining budget of zeros for writing out exponents, and is reduced by the zeros added. Returns
+/// `None` if the budget is too small.
 pub fn decimal(token: &str, expansion: &mut usize) -> Option<String> {
     let (mantissa, exponent) = match token.split_once(['e', 'E']) {
         Some((mantissa, exponent)) => (mantissa, exponent.parse::<i64>().ok()?),

@@ -29,7 +29,8 @@ pub struct OutOfLine {
     pub column: usize,
     /// The value's byte range within the row's concatenated out-of-line values. It is never empty.
     pub bytes: Range<usize>,
-    /// The first byte of the value. It shows whether a JSON document is an object, without reading the out-of-line value.
+    /// The first byte of the out-of-line value. It lets a reader tell whether a JSON document is an object without fetching
+    /// the value.
     pub first_byte: u8,
 }
 
@@ -58,8 +59,8 @@ pub fn is_stub(row: &[u8]) -> bool {
     row.first() == Some(&VERSION)
 }
 
-/// Splits a row above [`ROW_BYTES_MAX`] into the values to store out of line and a stub (the rest of the row). The storage
-/// location of these values is left at 0 in the stub.
+/// Splits a row that exceeds [`ROW_BYTES_MAX`]. Returns a stub (the part of the row that stays inline) and the values to
+/// store out of line. The stub's pointer to those values is initially 0.
 ///
 /// The columns in `candidates` are moved out of line in order, until the stub fits with `room` bytes to spare. Fails with
 /// 54000 if the stub is still too large.
@@ -114,8 +115,8 @@ pub fn with_place(stub: &[u8], place: u32) -> Result<Vec<u8>> {
     Ok(placed)
 }
 
-/// Builds the header for a row that has all these cells inline, including those now stored out of line. Returns the header
-/// and the total length of the row. The cells' bytes must follow the header in order.
+/// Builds the row header for reassembling `cells` into one row, with the out-of-line values brought back inline. Returns
+/// the header and the total length of the row. The caller must append the cells' bytes in order.
 ///
 /// Fails with 54000 if the row would be 4 GiB or more.
 pub fn header_of(cells: &[Cell<'_>]) -> Result<(Vec<u8>, usize)> {
@@ -162,8 +163,8 @@ impl<'a> RowView<'a> {
         Ok(self)
     }
 
-    /// Makes `row` refer to the same out-of-line values as this row, by appending this row's trailer. If this row has no
-    /// such values, `row` is returned unchanged.
+    /// Appends this row's trailer (its list of out-of-line values) to `row`, so that both rows refer to the same values.
+    /// Returns `row` unchanged if this row has no out-of-line values.
     pub(super) fn with_trailer(&self, mut row: Vec<u8>) -> Vec<u8> {
         if self.is_stub() {
             row[0] = VERSION;

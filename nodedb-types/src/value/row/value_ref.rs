@@ -29,16 +29,16 @@ pub enum ValueRef<'a> {
     Interval(Interval),
     Jsonb(&'a str),
     Vector(VectorRef<'a>),
-    /// EWKB.
+    /// A planar geometry, as EWKB bytes.
     Geometry(&'a [u8]),
-    /// EWKB.
+    /// A geography, as EWKB bytes.
     Geography(&'a [u8]),
     Array(ArrayView<'a>),
     Logical(LogicalValue<&'a str, &'a [u8]>),
     Record(RecordView<'a>),
 }
 
-/// The elements of a vector as little-endian bytes without alignment. Compared bit by bit.
+/// A borrowed vector, held as little-endian bytes that need not be aligned. Equality is bitwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VectorRef<'a> {
     bytes: &'a [u8],

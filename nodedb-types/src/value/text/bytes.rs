@@ -3,13 +3,13 @@
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 
-/// Appends `\x` and two digits per byte.
+/// Appends a `bytea` in the hex format: `\x`, followed by two hexadecimal digits per byte.
 pub(super) fn format_bytea(bytes: &[u8], out: &mut String) {
     out.push_str("\\x");
     out.push_str(&hex::encode(bytes));
 }
 
-/// Appends the escape form: printable ASCII as it is, and other bytes in octal.
+/// Appends a `bytea` in the escape format: printable ASCII characters unchanged, and other bytes as octal escapes.
 pub(super) fn format_escaped(bytes: &[u8], out: &mut String) {
     for &byte in bytes {
         match byte {

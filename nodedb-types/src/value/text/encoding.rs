@@ -83,7 +83,7 @@ impl Encoding {
         }
     }
 
-    /// PostgreSQL's number for it, as in `pg_database.encoding`.
+    /// Returns the number by which PostgreSQL identifies this encoding, as in `pg_database.encoding`.
     pub fn number(self) -> i32 {
         match self {
             Encoding::SqlAscii => 0,
@@ -131,7 +131,8 @@ impl Encoding {
         encoded.collect::<Result<Vec<u8>>>().map(Cow::Owned)
     }
 
-    /// Writes text as bytes, with `?` for a character that the encoding does not have. For messages and names.
+    /// Converts text to this encoding, and replaces each character that the encoding lacks with `?`. It is meant for
+    /// messages and names.
     pub fn encode_lossy(self, text: &str) -> Cow<'_, [u8]> {
         match self.is_unconverted() || text.is_ascii() {
             true => Cow::Borrowed(text.as_bytes()),

@@ -31,7 +31,7 @@ fn innermost(of: DataType) -> DataType {
 }
 
 impl Formats {
-    /// Whether values of type `of` can be printed differently with these settings than with the defaults.
+    /// Whether these settings can make the text output of the type `of` differ from the default output.
     pub fn change_output(self, of: DataType) -> bool {
         self != Formats::default()
             && match innermost(of) {
@@ -46,7 +46,7 @@ impl Formats {
             }
     }
 
-    /// Whether text can be parsed differently as type `of` with these settings than with the defaults.
+    /// Whether these settings can change how text is parsed as the type `of`, compared with the default settings.
     pub fn change_input(self, of: DataType) -> bool {
         let dates = self.dates.order != DateOrder::default();
         let intervals = self.intervals == IntervalStyle::SqlStandard;
@@ -63,7 +63,7 @@ impl Formats {
 }
 
 impl Style {
-    /// The default formats in a time zone.
+    /// Creates a style with the given time zone and the default formats.
     pub fn in_zone(zone: TimeZone) -> Style {
         Style {
             zone,
@@ -71,7 +71,8 @@ impl Style {
         }
     }
 
-    /// Whether this style can make the text output of type `of` differ from that of [`format`](super::format).
+    /// Whether this style can change the text output of the type `of`, compared with the default output of
+    /// [`format`](super::format).
     pub fn changes_output(&self, of: DataType) -> bool {
         self.formats.change_output(of) || !self.zone.is_utc() && of.has_time_zone()
     }

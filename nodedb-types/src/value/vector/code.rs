@@ -126,8 +126,8 @@ fn is_plain(squared_norm: f32) -> bool {
     (SQUARED_MIN..=SQUARED_MAX).contains(&squared_norm)
 }
 
-/// Returns the size in bytes of one half of a quantised vector. The coarse half holds the high 4 bits of each element, and
-/// the fine half the low 4 bits.
+/// Returns the size in bytes of each of the two halves of a quantised vector. The coarse half holds the high 4 bits of each
+/// element, and the fine half holds the low 4 bits.
 #[inline]
 pub fn half_bytes(dimensions: usize) -> usize {
     dimensions.div_ceil(2)
@@ -141,8 +141,8 @@ pub struct Halves {
     pub fine: Vec<u8>,
 }
 
-/// Quantises a stored vector, appends its code to `code`, and returns its scale. `squared_norm` must be the vector's
-/// [`super::squared_norm`].
+/// Quantises a stored vector to one byte per element, and appends the result to `code`. Returns the scale factor and the
+/// other metadata of the quantised vector. `squared_norm` must be the vector's [`super::squared_norm`].
 pub fn encode(stored: &[u8], squared_norm: f32, code: &mut Halves) -> Scale {
     let (elements, _) = stored.as_chunks::<4>();
     let half = half_bytes(elements.len());
@@ -205,7 +205,8 @@ pub fn decode(coarse: &[u8], fine: &[u8], of: &Scale, vector: &mut [f32]) {
 /// `m` is this below `16·h`.
 const MIDDLE: f64 = 120.5;
 
-/// A query vector that is prepared to compute lower bounds of its distances to quantised vectors.
+/// A query vector that has been preprocessed for comparison with quantised vectors. It computes lower bounds of the
+/// distances to them.
 #[derive(Clone, Debug)]
 pub struct CodeProbe {
     metric: Metric,
@@ -313,9 +314,11 @@ impl CodeProbe {
         self.bound(product as f64, (self.residual, of.residual), of)
     }
 
-    /// Estimates the distance to a quantised vector from the high 4 bits of its elements (`coarse`), and also from the low
-    /// 4 bits if `fine` is given. `None` if the expected relative error exceeds `tolerance`. The error is relative to the
-    /// squared distance for the Euclidean metric, and to the cosine distance otherwise.
+    /// Estimates the distance to a quantised vector. `coarse` holds the high 4 bits of each element, and the optional
+    /// `fine` holds the low 4 bits.
+    ///
+    /// Returns `None` if the expected relative error exceeds `tolerance`. For the Euclidean metric, the error is relative
+    /// to the squared distance. For other metrics, it is relative to the cosine distance.
     #[inline]
     pub fn estimate(
         &self,

@@ -148,7 +148,7 @@ fn is_blank(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\n' | '\r' | '\x0b' | '\x0c')
 }
 
-/// Reads one element. `bad` gives the error for a token that is no number.
+/// Parses one element of a vector's text. If `token` is not a number, fails with the error that `bad` returns.
 pub(crate) fn parse_element(name: &str, token: &str, bad: impl Fn() -> Failure) -> Result<f32> {
     let x: f32 = token.parse().map_err(|_| bad())?;
     // Digits that overflowed, and not the word itself.

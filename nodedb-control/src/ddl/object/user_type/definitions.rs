@@ -50,11 +50,11 @@ pub(super) async fn rename_type(
     Reworded::locked(ddl, &reword, stop).await?.store(ddl).await
 }
 
-/// Stores a new version of a type when the change alters the text form of its values. It also rewrites the type's literals
-/// in stored definitions. Fails with 0A000 if a definition would no longer bind, or would have other result types.
+/// Stores a new version of a type whose values now have a different text form. It also rewrites the literals of that type
+/// in stored definitions. Fails with 0A000 if a definition would no longer bind, or if its result types would change.
 ///
-/// `dropped` is the attribute that a cascade removes. Views that need it are dropped too, and the returned notices name
-/// them.
+/// `dropped` is the attribute that a cascade removes. Views that need the attribute are dropped too, and the returned
+/// notices name them.
 pub(super) async fn replace_with_literals(
     ddl: &DdlContext,
     new: UserType,

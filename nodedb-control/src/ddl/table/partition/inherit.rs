@@ -300,8 +300,8 @@ pub async fn change_trigger(
     }
 }
 
-/// Translates a column operation that has run on a partitioned table into the operation to run on one of its partitions.
-/// Returns `None` if the partition needs none. `old` is the table's definition before the operation.
+/// Derives the operation to run on one partition from a column operation that has run on the partitioned table. Returns
+/// `None` if the partition needs no change. `old` is the partitioned table's definition before the operation.
 pub(super) fn column_operation(
     ddl: &DdlContext,
     old: &Arc<Collection>,
@@ -376,8 +376,8 @@ pub(super) fn column_operation(
     })
 }
 
-/// Propagates the changes of a locked table since the catalog `before` to its partitions. With `is_only`, it skips new
-/// indexes, new keys and the enabled state of triggers.
+/// Repeats the schema changes of a locked table on its partitions. The changes are the differences from the catalog
+/// `before`. With `is_only`, it does not pass on new indexes, new keys or the enabled state of triggers.
 pub(super) async fn follow(
     ddl: &DdlContext,
     before: &Snapshot,

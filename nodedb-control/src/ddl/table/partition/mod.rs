@@ -216,8 +216,8 @@ pub async fn definition(
     Ok(expanded)
 }
 
-/// Attaches a table as a partition of `parent`. Fails if one of its rows is outside `bound`, or if another partition has a
-/// row inside it.
+/// Attaches the table `name` as a partition of `parent`. Fails if the table has a row outside `bound`, or if another
+/// partition has a row inside `bound`.
 pub async fn attach(
     ddl: &DdlContext,
     parent: &RelationName,
@@ -447,8 +447,8 @@ pub async fn alter(
     Ok(outcome)
 }
 
-/// Drops a column and its dependents as part of a cascade, unless the column is gone already. It is dropped from all tables
-/// of a partition tree, parents first. Returns notices about the dependents.
+/// Drops a column and its dependents as part of a cascade, unless the column is gone already. In a partition tree, the
+/// column is dropped from all tables, parents first. Returns notices about the dependents.
 pub(in crate::ddl) async fn drop_column(
     ddl: &DdlContext,
     table: &Collection,

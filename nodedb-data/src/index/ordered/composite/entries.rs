@@ -71,8 +71,8 @@ impl Composite {
         columns.iter().all(has)
     }
 
-    /// Decodes the index entries of a list of keys into `sink`. Returns true at the end of the list, and false when the
-    /// sink is full or the budget is spent.
+    /// Decodes into `sink` the index entries that match the keys listed in `walk`. Returns true when all keys are done, and
+    /// false when the sink is full or the budget is spent.
     pub(super) fn decode_entries(
         &self,
         walk: &mut ListWalk,

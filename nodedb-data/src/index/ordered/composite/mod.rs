@@ -137,8 +137,8 @@ impl Composite {
     }
 }
 
-/// The position of the hash scan that `CHECK COLLECTION` runs on a composite index. It covers the entries first, and then
-/// the rows with NULL in the first column.
+/// The position of the checksum scan that `CHECK COLLECTION` runs on a composite index. The scan visits the index entries
+/// first, and then the rows with NULL in the first column.
 #[derive(Default)]
 pub struct CompositeHashScan {
     after: Option<OrderPosition>,

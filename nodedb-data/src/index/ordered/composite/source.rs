@@ -218,8 +218,8 @@ impl CompositeSource {
         found.sum::<u64>() * ranges.len().max(1) as u64 / ranges.len().clamp(1, SAMPLE) as u64
     }
 
-    /// Counts the index's rows that match the predicate. Returns `None` if the predicate lists many keys, or lists several
-    /// keys and a needed leaf is not in memory.
+    /// Counts the index's rows that match the predicate. Returns `None` if counting would be expensive: the predicate lists
+    /// many keys, or it lists more than one and a leaf page would have to be read from disk.
     pub(super) fn count(&self, index: &Composite) -> Step<Option<u64>> {
         let Predicate::InRanges(ranges) = &self.predicate else {
             return Ok(Some(index.content.nulls.len()));

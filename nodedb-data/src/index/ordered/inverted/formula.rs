@@ -12,13 +12,13 @@ use crate::index::step::{Step, pay};
 use crate::pace::{BLOCK_OPERATION, Budget, INDEX_STEP};
 use crate::row_set::BlockSet;
 
-/// The prepared form of a [`Keys`] formula, which can be evaluated block by block.
+/// A Boolean formula over the keys of an inverted index ([`Keys`]), prepared for evaluation one block of row ids at a time.
 pub(super) enum Formula {
     Lookup(Box<OrderedSource>),
     AtLeast(Count),
 }
 
-/// A formula that matches the rows that match at least `least` of its subformulas.
+/// A formula that is true for a row if at least `least` of its subformulas are true.
 pub(super) struct Count {
     least: usize,
     parts: Vec<Formula>,

@@ -102,9 +102,11 @@ impl ListWalk {
 }
 
 impl Values {
-    /// Calls `see` for each index entry that begins with one of the keys in `walk`. The last argument of `see` is the row
-    /// at which to start within that entry. Returns true at the end, and false if `see` stopped the scan. `see` must spend
-    /// the work units for the entries.
+    /// Calls `see` for each index entry that begins with one of the keys in `walk`. Returns true at the end, and false if
+    /// `see` stopped the scan.
+    ///
+    /// An entry can hold many rows, so the last argument of `see` is the row at which to resume. `see` must charge the
+    /// budget for the entries that it visits.
     pub(in crate::index::ordered) fn scan_listed(
         &self,
         walk: &mut ListWalk,

@@ -10,8 +10,8 @@ use nodedb_types::budget;
 use super::{Direction, Groups, Label, Matcher};
 
 impl Matcher<'_> {
-    /// Returns the groups of the preferred match that begins at `start`. With `takes_any`, it stops at the first match that
-    /// it finds.
+    /// Returns the capture groups of the preferred (longest or shortest) match that begins at `start`. With `takes_any`, it
+    /// returns the first match that it finds instead.
     pub(super) fn search_at(&self, start: usize, takes_any: bool) -> Option<Groups> {
         let automaton = self.automaton;
         let (mut seen, mut best) = (HashSet::new(), None::<(usize, Groups)>);

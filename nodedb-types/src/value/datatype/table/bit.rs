@@ -15,7 +15,7 @@ use crate::value::Value;
 const FIXED: LogicalType = LogicalType::of_bytes(1560);
 const VARYING: LogicalType = LogicalType::of_bytes(1562);
 
-/// `bit` of any length. In SQL, `bit` alone means `bit(1)`.
+/// The type `bit` without a length restriction. This differs from plain `bit` in SQL, which means `bit(1)`.
 pub const BIT: DataType = DataType::Logical(FIXED);
 pub const VARBIT: DataType = DataType::Logical(VARYING);
 

@@ -131,7 +131,7 @@ impl<'a> Fragment<'a> {
         }
     }
 
-    /// The text as it is written.
+    /// Returns the JSON value's text exactly as it was written.
     pub fn text(self) -> &'a str {
         self.0
     }

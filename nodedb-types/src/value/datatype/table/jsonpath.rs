@@ -74,18 +74,18 @@ pub struct Path {
 pub enum Expression {
     /// A scalar.
     Literal(Json),
-    /// `$`
+    /// `$`: the root of the JSON document.
     Root,
-    /// `@`
+    /// `@`: the item that a `jsonpath` filter is currently testing.
     Current,
-    /// `last`
+    /// `last`: the last index of the array that is being subscripted.
     Last,
     Variable(String),
     /// A unary `+` or `-`.
     Sign(char, Box<Expression>),
     /// One of `+ - * / %`.
     Arithmetic(char, Box<[Expression; 2]>),
-    /// Yields `true`, `false` or `null`.
+    /// A predicate used as an expression. It yields `true`, `false` or `null`.
     Predicate(Box<Predicate>),
     /// An expression followed by path steps. The steps are applied in order to each item that the expression yields. The
     /// inner expression is never a `Chain` itself.
@@ -114,13 +114,14 @@ pub enum Predicate {
 #[derive(Debug)]
 pub enum Step {
     Key(String),
-    /// `.*`
+    /// `.*`: selects the values of all members of an object.
     Members,
-    /// `[*]`
+    /// `[*]`: selects all elements of an array.
     Elements,
     /// An array accessor: a list of single positions and inclusive ranges.
     Subscripts(Vec<(Expression, Option<Expression>)>),
-    /// `.**` with its minimum and maximum level. [`LAST_LEVEL`] stands for `last`.
+    /// The recursive wildcard `.**`, with the minimum and maximum nesting level that it selects. [`LAST_LEVEL`] stands for
+    /// `last`.
     Descendants(u32, u32),
     Filter(Predicate),
     Method(Method),

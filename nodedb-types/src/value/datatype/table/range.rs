@@ -105,7 +105,8 @@ const BELOW: u8 = 0;
 const AT: u8 = 1;
 const ABOVE: u8 = 2;
 
-/// One end of a range. Lower and upper bounds share one sort order, in which an exclusive bound lies just beside its value.
+/// The lower or upper bound of a range. Bounds of both kinds can be compared with each other. An exclusive lower bound
+/// sorts just after its value, and an exclusive upper bound just before it.
 #[derive(Clone, Debug)]
 pub struct Bound {
     /// The bound's value. NULL if the range is unbounded at this end.
@@ -209,9 +210,10 @@ pub struct Range {
 }
 
 impl Range {
-    /// The range between two bounds, in the form `[a,b)` if the subtype is discrete. `None` if it is empty.
+    /// Creates the range between two bounds, or returns `None` if it would be empty. A range of a discrete subtype is
+    /// normalised to `[a,b)`.
     ///
-    /// Fails with 22000 if the value of the lower bound is greater than that of the upper one.
+    /// Fails with 22000 if the lower bound's value is greater than the upper bound's.
     pub fn new(mut lower: Bound, mut upper: Bound) -> Result<Option<Range>> {
         if !upper.value.is_null() && lower.key() > upper.key() {
             let message = "range lower bound must be less than or equal to range upper bound";

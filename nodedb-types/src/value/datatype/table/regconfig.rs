@@ -158,12 +158,12 @@ fn objects(of: LogicalType) -> impl Iterator<Item = (i64, String)> {
     others.chain(languages.map(move |(oid, language)| (oid, [language, ending].concat())))
 }
 
-/// The OID and the name of every configuration.
+/// Iterates over all text search configurations, as OID and name.
 pub fn configurations() -> impl Iterator<Item = (i64, String)> {
     objects(CONFIGURATION)
 }
 
-/// The OID and the name of every dictionary.
+/// Iterates over all text search dictionaries, as OID and name.
 pub fn dictionaries() -> impl Iterator<Item = (i64, String)> {
     objects(DICTIONARY)
 }
@@ -198,8 +198,8 @@ fn oid_of(of: LogicalType, text: &str) -> Result<i64> {
     found.map(|(oid, _)| oid).ok_or_else(|| undefined(of, text))
 }
 
-/// A text search dictionary, which defines how a lower-case word is normalised. The same value also identifies the text
-/// search configuration that mainly uses this dictionary.
+/// A text search dictionary, which defines how a lower-case word is normalised. A text search configuration is also
+/// represented by this type, as its main dictionary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dictionary {
     Simple,

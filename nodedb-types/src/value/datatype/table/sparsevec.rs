@@ -84,7 +84,7 @@ impl<'a> Sparse<'a> {
         last.map_or(0, |word| u32::from_be_bytes(*word) as usize)
     }
 
-    /// The elements that are not zero, with their positions from 0, ascending.
+    /// Iterates over the non-zero elements as pairs of 0-based position and value, in order of position.
     pub fn entries(self) -> impl ExactSizeIterator<Item = (u32, f32)> + use<'a> {
         self.0.as_chunks().0.iter().map(|entry| {
             let entry = u64::from_be_bytes(*entry);

@@ -122,7 +122,7 @@ fn read(text: &str, zone: &TimeZone, order: DateOrder, now_us: Option<i64>) -> R
     Ok(packed(time.micros, offset))
 }
 
-/// Returns the UTC offset of `zone` at the local time of day `micros`, on the date of `now_us`.
+/// Returns the UTC offset that `zone` has today at the local time of day `micros`. `now_us` determines today's date.
 pub fn offset_today(micros: i64, zone: &TimeZone, now_us: i64) -> Result<i32> {
     zone.offset_of_local(zone.local(now_us)?.div_euclid(DAY_US) * DAY_US + micros)
 }

@@ -76,8 +76,8 @@ impl Term {
     }
 }
 
-/// Computes the legacy CRC-32 that PostgreSQL's text search uses. It uses the lookup table of the reflected CRC-32, but
-/// indexes the table with the high byte.
+/// Computes the legacy CRC-32 checksum that PostgreSQL's text search uses. This variant takes the lookup table of the
+/// standard (reflected) CRC-32, but indexes it with the high byte.
 pub fn legacy_crc32(bytes: &[u8]) -> u32 {
     let entry = |index: u32| (0..8).fold(index, |c, _| (c >> 1) ^ ((c & 1) * 0xedb8_8320));
     let step = |crc: u32, byte: &u8| entry((crc >> 24) ^ u32::from(*byte)) ^ (crc << 8);
@@ -116,8 +116,8 @@ impl Operator {
 
 const NOT_PRECEDENCE: u8 = 4;
 
-/// The height of a node in a `tsquery` tree. Only the constructors of [`Node`] can create a height, which keeps every tree
-/// within [`TSQUERY_DEPTH_MAX`].
+/// The height of a node in a `tsquery` tree. Only the constructors of [`Node`] can create this value, so they can guarantee
+/// that no tree is deeper than [`TSQUERY_DEPTH_MAX`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Height(usize);
 
@@ -181,7 +181,8 @@ impl Node {
         }
     }
 
-    /// All nodes in PostgreSQL's order: an operator, its right operand, its left operand.
+    /// Iterates over all nodes of the query tree in PostgreSQL's order: first an operator, then its right operand, then its
+    /// left operand.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         let mut pending = vec![self];
         std::iter::from_fn(move || {

@@ -41,7 +41,7 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
     ..TypeDefinition::new(TSVECTOR, LOGICAL.oid, NAME)
 };
 
-/// The letters of the weights 0 to 3.
+/// The letters that label `tsvector` weights, indexed by the weight's number (0 to 3).
 pub const WEIGHTS: [char; 4] = ['D', 'C', 'B', 'A'];
 
 /// Converts a weight letter (`A` to `D`, ignoring case) to its number. `None` for other characters.
@@ -55,7 +55,7 @@ pub fn weight_of(letter: char) -> Option<u8> {
 pub struct Position {
     /// The word's position in the document, from 1 to [`LEXEME_POSITION_MAX`].
     pub at: u16,
-    /// An index into [`WEIGHTS`].
+    /// The weight of this occurrence of the lexeme, as an index into [`WEIGHTS`].
     pub weight: u8,
 }
 

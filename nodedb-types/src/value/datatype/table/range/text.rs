@@ -10,13 +10,13 @@ use crate::text::Style;
 use crate::value::{DataType, Value};
 use crate::{budget, text};
 
-/// Reads a value of a range or multirange type with a session's settings.
+/// Parses the text of a range or multirange value, using a session's settings.
 pub(crate) fn parse_in(text: &str, of: DataType, style: &Style) -> Result<Value> {
     let kind = Kind::of_either(of).ok_or_else(|| Failure::internal("no range type"))?;
     Ok(value(of, &parse(text, kind, of, style)?))
 }
 
-/// Appends a range or multirange with a session's settings.
+/// Appends the text of a range or multirange value, using a session's settings.
 pub(crate) fn format_in(value: &Value, style: &Style, out: &mut String) {
     let of = value.data_type_hint();
     let is_multirange = of.and_then(Kind::of_either).map(|kind| kind.multirange) == of;
