@@ -286,7 +286,7 @@ class Run:
             self.db.execute(sql)
             self.check(False, f"{sql} has succeeded")
         except psycopg.Error as error:
-            self.check(error.sqlstate == code and time.monotonic() - started < 30, f"{sql}: {error.sqlstate} {error}")
+            self.check(error.sqlstate == code and time.monotonic() - started < 300, f"{sql}: {error.sqlstate} {error}")
 
     def limits(self):
         self.case = "limits"

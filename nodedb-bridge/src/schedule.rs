@@ -2,9 +2,9 @@
 //!
 //! | thread | function | time slice | nice | yields |
 //! |---|---|---|---|---|
-//! | worker | [`prompt`] | 0.1 ms | 0 | no |
+//! | control worker | [`prompt`] | 0.1 ms | 0 | no |
 //! | core | [`steady`] | 0.2 ms | 0 | between turns |
-//! | query | [`low_priority`] | 100 ms | 10 | no |
+//! | query, event worker | [`low_priority`] | 100 ms | 10 | no |
 //! | bulk load | [`bulk_priority`] | 0.1 ms | 15 | at each [`yield_point`] |
 //!
 //! A woken thread preempts one with a longer slice. So workers preempt cores, and both preempt

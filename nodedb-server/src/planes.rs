@@ -115,7 +115,7 @@ impl Layout {
         Ok(layout)
     }
 
-    /// Whether each thread can have a processor of its own.
+    /// Whether each core and each control worker can have a processor of its own.
     fn is_roomy(&self) -> bool {
         self.processors > self.cores + self.workers
     }

@@ -119,7 +119,7 @@ async fn list(
     context.command = reading.or(context.command);
     let (statement, _snapshot) = context.snapshot();
     let listing = Listing {
-        worker: &session.worker,
+        worker: session.worker(),
         statement,
         catalog: session.catalog(),
         who: session.who(),
@@ -151,7 +151,7 @@ fn send_changes(
         EventFunction::StreamJson => change.into_json_row(),
         _ => Ok(change.into_row().into()),
     };
-    session.worker.runtime.spawn(Box::pin(async move {
+    session.worker().runtime.spawn(Box::pin(async move {
         loop {
             let piece = match changes.next().await {
                 Some(piece) => {

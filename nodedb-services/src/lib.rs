@@ -1,6 +1,6 @@
 //! The services of the event plane that need a session: consumers, streams, topics, live queries, retention and sync.
 //!
-//! They use only the public methods of [`Session`](nodedb_control::session::Session). Control reaches their statements
+//! They use the public methods of [`Session`](nodedb_control::session::Session), never its fields. Control reaches their statements
 //! through one trait, which the server installs with [`register`].
 //!
 //! Background jobs and consumers run on the event workers, which answer no client. A statement of a client, such as

@@ -41,6 +41,8 @@ pub struct Progress {
     /// Whether the consumer is held back because the node was restored from a backup. Only [`Consumers::list`] sets this.
     pub is_held: bool,
     pub is_dropped: bool,
+    /// The snapshot at which the consumer's stored row was last read.
+    pub read_at: CommitTs,
     pub position: Position,
     /// The consumer reached `position` using this version of the catalog or a newer one.
     pub catalog_version: u64,
@@ -242,17 +244,17 @@ impl Consumers {
         self.entries().entry(id).or_default().clone()
     }
 
-    /// Removes the status of every consumer that is not in `present`, and marks it as dropped.
-    pub fn retain(&self, present: &[Definition]) {
-        let present: BTreeSet<_> = present.iter().map(|known| known.id).collect();
-        self.entries().retain(|id, status| {
-            let stays = present.contains(id);
-            if !stays {
-                status.update(|progress| progress.is_dropped = true);
-                status.altered();
-            }
-            stays
-        });
+    /// The ids of all consumers that have a status.
+    pub fn ids(&self) -> BTreeSet<CollectionId> {
+        self.entries().keys().copied().collect()
+    }
+
+    /// Removes the status of a consumer that was dropped, and ends the waits for it.
+    pub fn remove(&self, id: CollectionId) {
+        if let Some(status) = self.entries().remove(&id) {
+            status.update(|progress| progress.is_dropped = true);
+            status.altered();
+        }
     }
 
     /// Returns the interface for requests to other servers. Fails with 0A000 if this node has none.

@@ -139,15 +139,17 @@ impl RowRewrite for Edit {
 
 /// Reads a consumer's stored row, and updates its in-memory status from it. `None` if the consumer was dropped.
 pub async fn load(worker: &Worker, id: CollectionId) -> Result<Option<Row>> {
-    let values = store::get(worker, CONSUMERS, &key(id)).await?;
+    let snapshot = worker.slot.acquire();
+    let statement = worker.system_statement(snapshot.snapshot());
+    let values = store::get_in(worker, &statement, CONSUMERS, &key(id)).await?;
     let row = values.as_deref().map(Row::read).transpose()?;
-    Ok(row.inspect(|row| show(worker, id, row)))
+    Ok(row.inspect(|row| show(worker, id, row, snapshot.snapshot())))
 }
 
 /// Reads the stored rows of all consumers at startup, and updates their in-memory status.
 pub(super) async fn load_all(worker: &Worker) -> Result<()> {
     for (id, row) in read_all(worker).await? {
-        show(worker, id, &row);
+        show(worker, id, &row, CommitTs(0));
     }
     Ok(())
 }
@@ -163,8 +165,13 @@ pub(super) async fn read_all(worker: &Worker) -> Result<BTreeMap<CollectionId, R
     rows.iter().map(read).collect()
 }
 
-fn show(worker: &Worker, id: CollectionId, row: &Row) {
+fn show(worker: &Worker, id: CollectionId, row: &Row, read_at: CommitTs) {
     worker.node.sessions.consumers.of(id).update(|progress| {
+        // Reads on different workers end in any order. An older one must not undo a `PAUSE` or a `RESUME`.
+        if read_at < progress.read_at {
+            return;
+        }
+        progress.read_at = read_at;
         progress.is_paused = row.is_paused;
         progress.dead_letters = row.letters;
         progress.saved = row.position.commit_ts;

@@ -107,7 +107,7 @@ use routine::calling;
 pub use self::authority::may_connect;
 
 pub struct Session {
-    pub worker: Rc<Worker>,
+    pub(crate) worker: Rc<Worker>,
     pub settings: Settings,
     /// One up with every change of them.
     settings_version: u64,
@@ -121,7 +121,7 @@ pub struct Session {
     login: authority::Login,
     registered: Registered,
     /// Overrides `statement_timeout` for one statement, in nanoseconds.
-    pub timeout_ns: Option<u64>,
+    timeout_ns: Option<u64>,
     /// The last statement asked all cores one question.
     asked_all: Rc<Cell<bool>>,
     block: transaction::Block,
@@ -279,6 +279,16 @@ impl Session {
         let schemas = self.settings.path().schemas.clone();
         let path = SearchPath::of(schemas).with_temporary(temporary);
         Arc::make_mut(&mut self.info).path = Arc::new(path);
+    }
+
+    /// The worker that runs the session, with the catalog of the session's database.
+    pub fn worker(&self) -> &Rc<Worker> {
+        &self.worker
+    }
+
+    /// Overrides `statement_timeout`, in nanoseconds. `None` goes back to the setting.
+    pub fn set_timeout_ns(&mut self, timeout_ns: Option<u64>) {
+        self.timeout_ns = timeout_ns;
     }
 
     pub fn style(&self) -> &Style {

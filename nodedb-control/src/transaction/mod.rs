@@ -297,6 +297,11 @@ impl Transaction {
     /// Begins the next statement of the transaction.
     pub fn command(self: &Rc<Self>, lock_timeouts: LockTimeouts) -> Command {
         let command = self.last.get() + 1;
+        // A number that wrapped around would hide the transaction's own writes from it.
+        assert!(
+            command < CommandNumber::MAX,
+            "too many commands in a transaction"
+        );
         self.last.set(command);
         let savepoints = self.savepoints.borrow();
         let reading = self.reading.borrow();

@@ -1,4 +1,4 @@
-//! Control workers: one thread, one current-thread Tokio runtime, its own rings.
+//! Control workers and event workers: one thread, one current-thread Tokio runtime, its own rings.
 //!
 //! A worker runs the pump that turns doorbells into wake-ups, answers the cores' upcalls (the
 //! first worker only), and serves the sessions handed to it. Sessions never move between workers.

@@ -57,8 +57,8 @@ struct Member {
 struct Load {
     /// The number of sessions and other jobs on this worker.
     jobs: AtomicUsize,
-    /// The number of sessions and other jobs on all workers. No worker exits until this count is 0, because a job on one
-    /// worker may be waiting for a commit on another.
+    /// The number of sessions and other jobs on all workers. At a shutdown every worker waits for it to reach 0, because a
+    /// job on one worker may be waiting for a commit on another.
     all: watch::Sender<usize>,
 }
 

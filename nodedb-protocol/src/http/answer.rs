@@ -16,7 +16,7 @@ pub(super) async fn answer(session: &mut Session, query: &Query, mut body: Body)
     if query.is_read_only {
         session.confine();
     }
-    let node = session.worker.node.clone();
+    let node = session.worker().node.clone();
     let is_whole = query.is_list && !session.is_in_transaction();
     let mut statement = None;
     let closed = body.closed();
@@ -77,7 +77,7 @@ pub(super) async fn write(
     if let Some(schema) = &query.schema {
         schema.check(session)?;
     }
-    let runtime = session.worker.runtime.clone();
+    let runtime = session.worker().runtime.clone();
     let timeout_ns = query.timeout_ms.map(|ms| ms.saturating_mul(1_000_000));
     let deadline_ns = timeout_ns.map(|ns| runtime.now_ns().saturating_add(ns));
     session.trace_under(query.trace);
@@ -97,7 +97,7 @@ pub(super) async fn write(
         tokio::task::coop::consume_budget().await;
         query.named.check()?;
         // A time that is over ends the statement at once.
-        session.timeout_ns = deadline_ns.map(|ns| ns.saturating_sub(runtime.now_ns()));
+        session.set_timeout_ns(deadline_ns.map(|ns| ns.saturating_sub(runtime.now_ns())));
         let mut execution = statement.run(session).await?;
         if body.is_kept && execution.tag == access_token::CREATED {
             // The transaction is rolled back, so the token never counts.

@@ -106,7 +106,7 @@ fn oldest_ms(worker: &Worker, kept: Duration) -> i64 {
 /// Answers a request that has an `Idempotency-Key`. Sends the stored reply if there is one, and otherwise runs the query
 /// and stores its reply.
 pub(super) async fn answer(session: &mut Session, query: &Query, key: &Key, mut body: Body) {
-    let node = session.worker.node.clone();
+    let node = session.worker().node.clone();
     let mut statement = None;
     body.most = REPLY_BYTES_MAX;
     body.is_kept = true;
@@ -135,7 +135,7 @@ async fn run(
     body: &mut Body,
     at: &mut Option<usize>,
 ) -> Result<(), Refusal> {
-    session.timeout_ns = query.timeout_ms.map(|ms| ms.saturating_mul(1_000_000));
+    session.set_timeout_ns(query.timeout_ms.map(|ms| ms.saturating_mul(1_000_000)));
     if let Found::Reply(reply) = lock_key(session, key).await? {
         body.text = reply;
         return Ok(());
@@ -144,7 +144,7 @@ async fn run(
     if body.text.len() > REPLY_BYTES_MAX {
         return Err(too_long(REPLY_BYTES_MAX).into());
     }
-    let row = key.row(now_ms(&session.worker), Value::Text(body.text.clone()));
+    let row = key.row(now_ms(session.worker()), Value::Text(body.text.clone()));
     let row = store::row_replace(system::REPLIES, &row)?;
     session.write_system(system::REPLIES, vec![row]).await?;
     Ok(session.commit_block().await?)
@@ -154,7 +154,7 @@ async fn run(
 async fn lock_key(session: &mut Session, key: &Key) -> Result<Found, Refusal> {
     loop {
         session.begin_block(Modes::default())?;
-        let worker = session.worker.clone();
+        let worker = session.worker().clone();
         let row = store::row_write(system::REPLIES, &key.row(now_ms(&worker), Value::Null))?;
         match session.write_system(system::REPLIES, vec![row]).await {
             Ok(_) => return Ok(Found::Nothing),

@@ -214,7 +214,7 @@ pub(super) async fn begin(
 
 /// Runs a transaction's requests to its end. What is left of it is rolled back with its session.
 async fn serve(mut session: Session, mut jobs: mpsc::Receiver<Job>) {
-    let node = session.worker.node.clone();
+    let node = session.worker().node.clone();
     let sign = session.cancel().clone();
     while session.is_in_transaction() {
         let idle = session.idle_limit().unwrap_or(IDLE).min(IDLE_MAX);

@@ -120,7 +120,7 @@ pub(super) async fn write(
     unmade: &Unmade,
     mode: Mode,
 ) -> Result<Option<Written>> {
-    let clock = &session.worker.node.clock;
+    let clock = &session.worker().node.clock;
     let request = &Request {
         precision: target.precision,
         now: clock.time().unix_us(),

@@ -499,7 +499,7 @@ pub async fn set_password(worker: &Rc<Worker>, password: String) -> Result<()> {
     };
     let mut session = Session::new(worker, origin, &owner, [], Vec::new())?;
     // In a cluster, another session may hold the role's lock.
-    session.timeout_ns = Some(SET_PASSWORD_MAX.as_nanos() as u64);
+    session.set_timeout_ns(Some(SET_PASSWORD_MAX.as_nanos() as u64));
     let verifier = Sql::string(&verifier.to_string());
     let mut parsed = sql!("ALTER ROLE {} PASSWORD {}", Sql::name(OWNER), verifier).statement()?;
     parsed.text = without_secrets(&parsed.text).into();

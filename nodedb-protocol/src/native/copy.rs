@@ -81,7 +81,7 @@ impl Connection {
         }
         out.extend_from_slice(encoder.trailer().unwrap_or_default());
         self.send_data(number, &out).await?;
-        Counters::add(&session.worker.node.counters.rows_sent, sent);
+        Counters::add(&session.worker().node.counters.rows_sent, sent);
         Ok(Ok(sent))
     }
 

@@ -117,7 +117,7 @@ pub(super) fn check_alive(session: &Session, tag: &Tag) -> Result<(), End> {
 }
 
 pub(super) fn count_rows(session: &Session, sent: u64) {
-    Counters::add(&session.worker.node.counters.rows_sent, sent);
+    Counters::add(&session.worker().node.counters.rows_sent, sent);
 }
 
 pub(super) fn complete(socket: &mut Socket, tag: &Tag, sent: u64) {

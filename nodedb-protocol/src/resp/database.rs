@@ -256,7 +256,7 @@ impl Databases {
                 false => self.tables(session, database)?,
             };
             let Some(tables) = tables else {
-                let now_us = now_us(&session.worker.node.clock);
+                let now_us = now_us(&session.worker().node.clock);
                 let none = |step: &&Arc<Step>| without_rows(&***step, now_us);
                 return steps.iter().map(none).collect();
             };
@@ -322,7 +322,7 @@ impl Databases {
         command: &Arc<str>,
     ) -> Result<Watched> {
         // Registered first, so that no write comes between the read and the registration.
-        let watches = &Shared::of(&session.worker.node).watches;
+        let watches = &Shared::of(&session.worker().node).watches;
         let place = super::keys::place(key).ok();
         let missing = place.map(|place| watches.watch(database, &place));
         let version = self.version(session, database, key, command).await?;
@@ -369,7 +369,7 @@ fn placed(
 ) -> PlacedOperation {
     // The key operation itself refuses a key that is too long.
     let place = step.first_key().unwrap_or_default();
-    let watches = &Shared::of(&session.worker.node).watches;
+    let watches = &Shared::of(&session.worker().node).watches;
     session.placed(
         tables,
         place,

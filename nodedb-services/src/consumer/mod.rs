@@ -148,7 +148,7 @@ pub(crate) fn session_of(worker: &Rc<Worker>, consumer: &Definition) -> Result<S
     }
     let mut session =
         Session::without_connect_check(worker, Origin::default(), &owner, settings, Vec::new())?;
-    session.timeout_ns = Some(CONSUMER_CALL_MS_MAX * 1_000_000);
+    session.set_timeout_ns(Some(CONSUMER_CALL_MS_MAX * 1_000_000));
     Ok(session)
 }
 

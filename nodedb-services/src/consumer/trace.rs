@@ -13,7 +13,7 @@ pub(super) fn begin(
     consumer: &Definition,
     positions: &[Position],
 ) -> Vec<(usize, Span)> {
-    let Some(tracer) = session.worker.node.tracer.get() else {
+    let Some(tracer) = session.worker().node.tracer.get() else {
         return Vec::new();
     };
     let (mut spans, mut at) = (Vec::<(usize, Span)>::new(), 0);

@@ -263,7 +263,7 @@ impl Filler {
         model.check_usage(&session.who())?;
         let vectors = self
             .embedder
-            .embed(&session.worker, session.claimant(), &model, &missing)
+            .embed(session.worker(), session.claimant(), &model, &missing)
             .await?;
         self.vectors.retain(|text, _| texts.contains(&&**text));
         self.vectors

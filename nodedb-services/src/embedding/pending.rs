@@ -114,7 +114,7 @@ impl PendingRows {
     ) -> Result<()> {
         let mut session = session_of(worker, consumer)?;
         // A step reads the whole table if few rows are pending.
-        session.timeout_ns = None;
+        session.set_timeout_ns(None);
         session.begin_block(Modes {
             isolation: Some(Isolation::RepeatableRead),
             ..Modes::default()

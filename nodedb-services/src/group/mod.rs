@@ -125,7 +125,7 @@ impl<'a> Member<'a> {
     }
 
     async fn consume(&self, source: &Reading, wait_ns: u64) -> Result<Vec<Vec<Value>>> {
-        let (node, runtime) = (&self.session.worker.node, &self.session.worker.runtime);
+        let (node, runtime) = (&self.session.worker().node, &self.session.worker().runtime);
         let (status, end_ns) = (
             node.sessions.consumers.of(self.group.id),
             runtime.now_ns() + wait_ns,
@@ -165,7 +165,7 @@ impl<'a> Member<'a> {
     fn horizon(&self) -> SnapshotGuard {
         self.pinned
             .clone()
-            .unwrap_or_else(|| self.session.worker.slot.acquire())
+            .unwrap_or_else(|| self.session.worker().slot.acquire())
     }
 
     /// The newest positions, with those that the transaction has moved.
@@ -196,7 +196,7 @@ impl<'a> Member<'a> {
     }
 
     fn now_us(&self) -> i64 {
-        self.session.worker.node.clock.time().unix_us()
+        self.session.worker().node.clock.time().unix_us()
     }
 
     async fn move_to(&self, partition: u16, to: Position) -> Result<()> {
@@ -217,7 +217,7 @@ impl<'a> Member<'a> {
     }
 
     async fn look_at_topic(&self, table: &Collection) -> Result<Look> {
-        let worker = &self.session.worker;
+        let worker = self.session.worker();
         let mut news = worker.node.topics.subscribe(table.id);
         let horizon = self.horizon();
         let statement = worker.statement_for(self.session.claimant(), horizon.snapshot());
@@ -324,7 +324,7 @@ impl<'a> Member<'a> {
                 Some(horizon.clone()),
             ))
             .await??;
-        let mut memory = Charge::new(self.deadline.account(&self.session.worker.node));
+        let mut memory = Charge::new(self.deadline.account(&self.session.worker().node));
         // The position of the next event, and the number of rows before its commit.
         let (mut rows, mut at, mut whole) = (Vec::new(), from, 0);
         while let Some(piece) = self.deadline.guard(changes.next()).await?.transpose()? {

@@ -58,7 +58,7 @@ impl<'a> LiveQueries<'a> {
             let message = "LIVE SELECT cannot run inside a transaction block";
             return Err(Failure::new(SqlState::ActiveTransaction, message));
         }
-        let node = &session.worker.node;
+        let node = &session.worker().node;
         let account = MemoryAccount::of(
             node.live.memory.share_of(session.claimant()),
             LIVE_INBOX_BYTES_MAX,
@@ -69,7 +69,7 @@ impl<'a> LiveQueries<'a> {
             last_id: 0,
             round: BTreeMap::new(),
             due: BTreeSet::new(),
-            catalog_version: session.worker.catalog.version(),
+            catalog_version: session.worker().catalog.version(),
             session,
         })
     }
@@ -110,7 +110,7 @@ impl<'a> LiveQueries<'a> {
                 {
                     retries += 1;
                     session
-                        .worker
+                        .worker()
                         .runtime
                         .sleep_until(query.pause_until_ns)
                         .await;
@@ -145,7 +145,7 @@ impl<'a> LiveQueries<'a> {
     /// An error ends all live queries. It means that the session was cancelled or terminated, or that its role may no
     /// longer connect.
     pub async fn wait(&mut self) -> Result<()> {
-        let worker = self.session.worker.clone();
+        let worker = self.session.worker().clone();
         let (node, runtime) = (&worker.node, &worker.runtime);
         runtime.yield_now().await;
         let deadline = Deadline {
@@ -176,7 +176,7 @@ impl<'a> LiveQueries<'a> {
     }
 
     fn begin_round(&mut self) -> Result<()> {
-        let worker = &self.session.worker;
+        let worker = self.session.worker();
         if self.round.is_empty() {
             self.round = self.inbox.take();
         }
@@ -204,7 +204,7 @@ impl<'a> LiveQueries<'a> {
         while !self.session.cancel().is_raised() {
             let (id, changes) = self.round.pop_first()?;
             if self.round.len() % QUERIES_PER_TURN == QUERIES_PER_TURN - 1 {
-                self.session.worker.runtime.yield_now().await;
+                self.session.worker().runtime.yield_now().await;
             }
             let Some(mut query) = self.take(id) else {
                 continue;
@@ -228,7 +228,7 @@ async fn serve(
     query: &mut LiveQuery,
     changes: Changes,
 ) -> Result<Option<Update>> {
-    let node = &session.worker.node;
+    let node = &session.worker().node;
     node.stream_commits
         .published(ANY_STREAM, node.clock.now())
         .await;
@@ -242,7 +242,7 @@ async fn serve(
             }
         }
     }
-    let now_ns = session.worker.runtime.now_ns();
+    let now_ns = session.worker().runtime.now_ns();
     if query.due_ns().is_none_or(|due_ns| due_ns > now_ns) {
         return Ok(None);
     }

@@ -139,7 +139,7 @@ impl Binding {
                 query,
                 inbox: inbox.clone(),
             };
-            watches.push(Watching::begin(&session.worker, session.claimant(), watch).await?);
+            watches.push(Watching::begin(session.worker(), session.claimant(), watch).await?);
         }
         Ok(Binding {
             prepared,
@@ -164,11 +164,11 @@ impl LiveQuery {
             seed: u64::from_le_bytes(nodedb_control::random::random()?),
         };
         let binding = Binding::new(session, (prepared, plan), &parameters, (id, inbox)).await?;
-        let node = session.worker.node.clone();
+        let node = session.worker().node.clone();
         Counters::add(&node.live.queries, 1);
         Ok(LiveQuery {
             node,
-            catalog: session.worker.catalog.clone(),
+            catalog: session.worker().catalog.clone(),
             id,
             inbox: inbox.clone(),
             parameters,
@@ -218,7 +218,7 @@ impl LiveQuery {
 
     /// Runs the whole live query again, and returns how the new result differs from the client's copy.
     pub(super) async fn run(&mut self, session: &mut Session) -> Result<Update> {
-        let runtime = session.worker.runtime.clone();
+        let runtime = session.worker().runtime.clone();
         let begun_ns = runtime.now_ns();
         Counters::add(&self.node.live.runs, 1);
         session.begin_block(Modes {

@@ -197,8 +197,10 @@ fn owner_session(worker: &Rc<Worker>, schedule: &Schedule, due: i64) -> Result<S
         ("schedule.scheduled_at", &*scheduled_at),
     ];
     let mut session = Session::new(worker, Origin::default(), &owner, settings, Vec::new())?;
-    session.timeout_ns = schedule
-        .timeout_us
-        .map(|us| (us as u64).saturating_mul(1000));
+    session.set_timeout_ns(
+        schedule
+            .timeout_us
+            .map(|us| (us as u64).saturating_mul(1000)),
+    );
     Ok(session)
 }

@@ -174,13 +174,13 @@ impl Changes {
         since: Option<CommitTs>,
         until: Option<SnapshotGuard>,
     ) -> Result<Changes> {
-        let node = &session.worker.node;
-        let guard = until.unwrap_or_else(|| session.worker.slot.acquire());
+        let node = &session.worker().node;
+        let guard = until.unwrap_or_else(|| session.worker().slot.acquire());
         let until = guard.snapshot();
-        for one in session.worker.catalog.load().captured(name) {
+        for one in session.worker().catalog.load().captured(name) {
             node.stream_commits.published(one.stream.id, until).await;
         }
-        let tables = Found::all(session, &session.worker.catalog.load(), name)?;
+        let tables = Found::all(session, &session.worker().catalog.load(), name)?;
         let (mut scans, mut inputs) = (Vec::new(), Vec::new());
         for found in &tables {
             if since.is_some() || !found.stream.options.has_snapshot {
@@ -203,7 +203,7 @@ impl Changes {
             } else if let Some(version) = found.versions(session, CommitTs(u64::MAX), false)?.pop()
             {
                 scans.push(TableScan::new(
-                    session.worker.clone(),
+                    session.worker().clone(),
                     guard.clone(),
                     version,
                     session.delegate(),
@@ -211,7 +211,7 @@ impl Changes {
             }
         }
         Ok(Changes {
-            catalog: session.worker.catalog.clone(),
+            catalog: session.worker().catalog.clone(),
             tables,
             until,
             scans,
@@ -268,7 +268,7 @@ pub(crate) fn news(
     name: &str,
     since: CommitTs,
 ) -> Result<LocalBoxFuture<'static, ()>> {
-    let published = session.worker.catalog.clone();
+    let published = session.worker().catalog.clone();
     let catalog = published.load();
     let mut reads = Vec::new();
     for found in Found::all(session, &catalog, name)? {

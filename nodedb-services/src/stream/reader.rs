@@ -131,7 +131,7 @@ impl Found {
         since: Option<CommitTs>,
         follow: bool,
     ) -> Result<StreamRows> {
-        let node = &session.worker.node;
+        let node = &session.worker().node;
         let versions = self.versions(session, since.unwrap_or_default(), follow)?;
         if let Some(since) = since {
             let newest = node.clock.now();
@@ -173,7 +173,7 @@ pub(super) struct Follower {
 
 impl Follower {
     pub fn open(session: Rc<Session>, name: &str, since: Option<CommitTs>) -> Result<Follower> {
-        let catalog = session.worker.catalog.load();
+        let catalog = session.worker().catalog.load();
         let opened = Found::all(&session, &catalog, name)?.remove(0);
         Ok(Follower {
             rows: opened.open(&session, since, true)?,
@@ -188,7 +188,7 @@ impl Follower {
     /// Waits for the next events. Returns an empty list when `timeout` completes or the catalog changes. Fails if the
     /// stream is dropped, the session is terminated, or the role's access to the stream has changed.
     pub async fn next(&mut self, timeout: impl Future<Output = ()>) -> Result<Vec<Change>> {
-        let worker = self.session.worker.clone();
+        let worker = self.session.worker().clone();
         let node = &worker.node;
         let changed = worker.catalog.changed();
         let mut piece = Some(Ok(Vec::new()));

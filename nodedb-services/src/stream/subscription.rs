@@ -35,7 +35,7 @@ impl Subscription {
         since: Option<CommitTs>,
     ) -> Result<Subscription> {
         let session = Rc::new(session);
-        let opened = Found::all(&session, &session.worker.catalog.load(), name)?;
+        let opened = Found::all(&session, &session.worker().catalog.load(), name)?;
         let state = match &opened[..] {
             [only] if since.is_some() || !only.stream.options.has_snapshot => {
                 State::Following(Box::new(Follower::open(session.clone(), name, since)?))
@@ -84,7 +84,7 @@ impl Subscription {
                 self.state = State::Reading(Changes::open(session, name, Some(since), None).await?);
             }
         }
-        let catalog = session.worker.catalog.load();
+        let catalog = session.worker().catalog.load();
         self.opened
             .iter()
             .try_for_each(|found| found.again(session, &catalog).map(drop))?;

@@ -91,6 +91,8 @@ async fn watch(context: JobContext, tasks: u16) {
 /// `wakes`: the catalog has changed, which the running tasks must see.
 fn start_missing(context: &JobContext, tasks: u16, wakes: bool) -> Result<()> {
     let node = &context.worker.node;
+    // Before the catalogs are read, so that a consumer which is created meanwhile does not count as dropped.
+    let mut dropped = node.sessions.consumers.ids();
     let of_database = |catalog: Arc<Published>| {
         let own = consumer::all(&catalog.load()).into_iter();
         own.map(move |definition| (definition, catalog.clone()))
@@ -101,7 +103,12 @@ fn start_missing(context: &JobContext, tasks: u16, wakes: bool) -> Result<()> {
         .into_iter()
         .flat_map(of_database)
         .unzip();
-    node.sessions.consumers.retain(&all);
+    for definition in &all {
+        dropped.remove(&definition.id);
+    }
+    for id in dropped {
+        node.sessions.consumers.remove(id);
+    }
     for (definition, catalog) in all
         .iter()
         .zip(catalogs)

@@ -28,7 +28,7 @@ fn start(context: JobContext, consumer: Definition) -> Option<LocalBoxFuture<'st
 }
 
 /// Retries one of a consumer's dead letters (an event that failed earlier) in the session's transaction.
-pub async fn retry(session: &mut Session, consumer: &Definition, payload: &str) -> Result<()> {
+async fn retry(session: &mut Session, consumer: &Definition, payload: &str) -> Result<()> {
     match consumer.kind {
         Kind::Webhook => {
             webhook::Forwarder::new(consumer.id)

@@ -53,7 +53,7 @@ pub(crate) async fn run_consumer_statement(
     deadline: &Deadline,
 ) -> Result<Execution> {
     session.check_leading("a statement about consumers")?;
-    let worker = session.worker.clone();
+    let worker = session.worker().clone();
     let (columns, batches) = match statement {
         ConsumerStatement::Show => {
             let table = ConsumerTable {
@@ -120,7 +120,7 @@ pub(crate) async fn run_consumer_statement(
 
 /// A consumer whose definition is committed. Fails with 42704 if there is none, and with 42P09 if there are several.
 fn consumer(session: &Session, target: &Target) -> Result<Definition> {
-    let mut all = consumer::all(&session.worker.catalog.load());
+    let mut all = consumer::all(&session.worker().catalog.load());
     let name = match target {
         Target::Id(id) => {
             let found = all.into_iter().find(|known| known.id.0 == *id);
@@ -181,8 +181,8 @@ fn own_consumer(session: &Session, target: &Target) -> Result<Definition> {
 
 /// Without a target it waits for all consumers of the role that are not paused, and for the events that these cause.
 async fn wait_for_consumers(session: &Session, target: Option<&Target>) -> Result<()> {
-    let node = &session.worker.node;
-    let (consumers, version) = (&node.sessions.consumers, session.worker.catalog.version());
+    let node = &session.worker().node;
+    let (consumers, version) = (&node.sessions.consumers, session.worker().catalog.version());
     if let Some(target) = target {
         let consumer = consumer(session, target)?;
         if !consumer.kind.has_task() {
@@ -203,7 +203,10 @@ async fn wait_for_consumers(session: &Session, target: Option<&Target>) -> Resul
             .wait_for(node.clock.now(), version)
             .await;
     }
-    let (mut all, who) = (consumer::all(&session.worker.catalog.load()), session.who());
+    let (mut all, who) = (
+        consumer::all(&session.worker().catalog.load()),
+        session.who(),
+    );
     all.retain(|known| known.kind.has_task() && (who.is_superuser || who.has_role(known.owner)));
     all.retain(|known| !consumers.held.holds(known.kind, known.id));
     let all: Vec<_> = all.iter().map(|known| consumers.of(known.id)).collect();
@@ -232,16 +235,16 @@ async fn alter_consumer(
     letters: &[u32],
     deadline: &Deadline,
 ) -> Result<Vec<Failure>> {
-    let node = &session.worker.node;
+    let node = &session.worker().node;
     let edit = match action {
         Action::Pause | Action::Resume => Edit::Pause(action == Action::Pause),
         Action::Restart if consumer.kind == Kind::Trigger => {
             Edit::MoveTo(Position::at(CommitTs(node.clock.now().0 + 1)))
         }
         Action::Restart if consumer.kind == Kind::Webhook => {
-            let catalog = session.worker.catalog.load();
+            let catalog = session.worker().catalog.load();
             let source = webhook::definition(&catalog, consumer.id)?.source;
-            Edit::MoveTo(end_of(&session.worker, &catalog, source).await?)
+            Edit::MoveTo(end_of(session.worker(), &catalog, source).await?)
         }
         // It scans its table again.
         Action::Restart if consumer.kind == Kind::Embedding => {
@@ -280,7 +283,7 @@ async fn alter_consumer(
             Ok(Vec::new())
         }
         Action::Resume => {
-            nodedb_control::persist::restored::resume(&session.worker, consumer.id).await?;
+            nodedb_control::persist::restored::resume(session.worker(), consumer.id).await?;
             Ok(Vec::new())
         }
         Action::Pause => Ok(Vec::new()),
@@ -294,7 +297,7 @@ async fn remove_letters(
     chosen: &[u32],
     retries: bool,
 ) -> Result<Vec<Failure>> {
-    let mut keys = stored::letters(&session.worker, consumer.id, 1, None)
+    let mut keys = stored::letters(session.worker(), consumer.id, 1, None)
         .await?
         .concat();
     if !chosen.is_empty() {
@@ -307,7 +310,7 @@ async fn remove_letters(
     }
     let mut failed = 0;
     for keys in keys.chunks(if retries { 1 } else { 1024 }) {
-        let mut session = session_of(&session.worker, consumer)?;
+        let mut session = session_of(session.worker(), consumer)?;
         match remove_letter_rows(&mut session, consumer, keys, retries).await {
             Err(failure) if retries => {
                 session.roll_back_block().await;
@@ -330,7 +333,7 @@ async fn remove_letter_rows(
     retries: bool,
 ) -> Result<()> {
     session.begin_block(Modes::default())?;
-    if retries && let Some(row) = store::get(&session.worker, DEAD_LETTERS, &keys[0]).await? {
+    if retries && let Some(row) = store::get(session.worker(), DEAD_LETTERS, &keys[0]).await? {
         Box::pin(super::retry(session, consumer, system::text(&row[SHOWN])?)).await?;
     }
     let rows = keys.iter().map(store::row_delete).collect::<Result<_>>()?;
@@ -347,17 +350,17 @@ async fn remove_letter_rows(
 
 /// Records another failure of a dead letter.
 async fn note_failure(session: &mut Session, key: &Value, failure: &Failure) -> Result<()> {
-    let Some(mut row) = store::get(&session.worker, DEAD_LETTERS, key).await? else {
+    let Some(mut row) = store::get(session.worker(), DEAD_LETTERS, key).await? else {
         return Ok(());
     };
     let [_, _, failed_at, attempts, sqlstate, error, ..] = &mut row[..] else {
         return Err(system::corrupt("sys.dead_letters"));
     };
-    *failed_at = Value::TimestampTz(session.worker.node.clock.time().unix_us());
+    *failed_at = Value::TimestampTz(session.worker().node.clock.time().unix_us());
     *attempts = Value::Int8(system::integer(attempts)? + 1);
     (*sqlstate, *error) = (failure.sqlstate().into(), short_message(failure).into());
     store::write(
-        &session.worker,
+        session.worker(),
         DEAD_LETTERS,
         vec![store::row_replace(DEAD_LETTERS, &row)?],
     )

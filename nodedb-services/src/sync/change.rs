@@ -212,7 +212,7 @@ impl Typed {
 
 /// Checks the values of a change and the privileges for it. Nothing but its table is locked.
 async fn typed(session: &mut Session, change: &Change, format: Format) -> Result<Typed> {
-    change.check(now_us(&session.worker)).map_err(failure_of)?;
+    change.check(now_us(session.worker())).map_err(failure_of)?;
     let typed = Typed::new(entered_table(session, &change.table).await?, change, format)?;
     let hints = Vec::from_iter(typed.parameters().iter().map(Value::data_type_hint));
     session
@@ -254,7 +254,7 @@ pub(super) async fn merge_change(
     let mut typed = typed(session, change, format).await?;
     let (table, row_key) = (typed.table.clone(), key::of_all(&typed.key)?);
     key::check_length(&row_key)?;
-    let stamps_key = stamps_key(session.worker.database(), &table, &row_key);
+    let stamps_key = stamps_key(session.worker().database(), &table, &row_key);
     let (mut stored, before) = locked_row(session, &typed, &row_key, &stamps_key).await?;
     // The role must not learn more of a row that it cannot see than SQL would tell it.
     let is_guarded = table.policies.hold_for(&table.access, &session.who());
@@ -299,7 +299,10 @@ pub(super) async fn merge_change(
             return Err(typed.no_row());
         }
         // The statement has stamped all that it changed with the present time, which stays right for what triggers did.
-        let (mut stamps, now_us) = (stamps(session, &stamps_key).await?, now_us(&session.worker));
+        let (mut stamps, now_us) = (
+            stamps(session, &stamps_key).await?,
+            now_us(session.worker()),
+        );
         if op == Op::Insert && !stamps.is_deleted() {
             stamps.insert(now_us);
         }
@@ -341,7 +344,7 @@ async fn sees_row(session: &mut Session, typed: &Typed) -> Result<bool> {
 
 async fn stamps(session: &Session, key: &[u8]) -> Result<Stamps> {
     let (statement, _snapshot) = next_command(session).snapshot();
-    let entry = sync::get(&session.worker, &statement, &[key.to_vec()], Data::With)
+    let entry = sync::get(session.worker(), &statement, &[key.to_vec()], Data::With)
         .await?
         .pop();
     entry.map_or_else(|| Ok(Stamps::default()), |entry| entry.parse())
@@ -429,7 +432,7 @@ pub(super) fn conflict_row(
     table: &Collection,
     conflict: &Conflict,
 ) -> Result<RowWrite> {
-    let worker = &session.worker;
+    let worker = session.worker();
     let key = Kind::Conflict.key(
         worker.database(),
         table.first_id(),

@@ -198,12 +198,14 @@ impl Local {
 
     /// Whether the subscription's tables are unchanged in the catalog since the replica was loaded.
     pub fn is_current(&self) -> bool {
-        tables_of(&self.session.worker, self.id) == self.tables
+        tables_of(self.session.worker(), self.id) == self.tables
     }
 
     async fn outbox(&self, after: &[u8]) -> Result<Vec<Entry>> {
-        let (worker, (statement, _snapshot)) =
-            (&self.session.worker, next_command(&self.session).snapshot());
+        let (worker, (statement, _snapshot)) = (
+            self.session.worker(),
+            next_command(&self.session).snapshot(),
+        );
         let prefix = Kind::Outbox.key(worker.database(), self.id, &[]);
         sync::page(worker, &statement, (&prefix, after), Data::With).await
     }
@@ -256,7 +258,7 @@ impl Local {
             }
             drop(context);
             self.session.roll_back_block().await;
-            let runtime = &self.session.worker.runtime;
+            let runtime = &self.session.worker().runtime;
             runtime
                 .sleep_until(runtime.now_ns() + 4 * SYNC_LOCK_WAIT_MS * 1_000_000)
                 .await;
@@ -387,7 +389,7 @@ impl Local {
     }
 
     async fn store(&self, records: Vec<(String, Option<String>)>) -> Result<()> {
-        let worker = &self.session.worker;
+        let worker = self.session.worker();
         let row = |(name, record): (String, Option<String>)| {
             let key = Kind::Record.key(worker.database(), self.id, &shortened(name.as_bytes()));
             let Some(record) = record else {

@@ -78,7 +78,7 @@ async fn aside<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
     match is_large {
-        true => offload(&session.worker, &session.deadline(), move || Ok(work())).await,
+        true => offload(session.worker(), &session.deadline(), move || Ok(work())).await,
         false => Ok(work()),
     }
 }
@@ -98,7 +98,7 @@ fn position_name(
     );
     let all = (
         random,
-        session.worker.database().0,
+        session.worker().database().0,
         session.info().role.0,
         &request.replica,
         request.text,
@@ -118,7 +118,10 @@ async fn take_position(session: &Session, request: &PullRequest, text: &str) -> 
         time_us.parse().ok()?,
         random.parse().ok()?,
     );
-    let (positions, runtime) = (&session.worker.node.sync.positions, &session.worker.runtime);
+    let (positions, runtime) = (
+        &session.worker().node.sync.positions,
+        &session.worker().runtime,
+    );
     let position = positions.take(name);
     if position.is_none() && positions.was_crowded_after(name.0) {
         // Otherwise replicas that displace each other's positions would read their tables without a pause.
@@ -135,7 +138,7 @@ async fn poll(
     request: &PullRequest,
     memory: &mut Charge,
 ) -> Result<Option<PullReply>> {
-    let worker = session.worker.clone();
+    let worker = session.worker().clone();
     let (node, runtime, catalog_version) =
         (&worker.node, &worker.runtime, worker.catalog.version());
     let deadline_ns = runtime.now_ns() + u64::from(request.wait_ms) * NS_PER_MS;
@@ -234,7 +237,7 @@ async fn compare(
     position: &mut Position,
 ) -> Result<(PullReply, bool)> {
     let request = round.request;
-    position.writes = session.worker.node.sync.writes.next();
+    position.writes = session.worker().node.sync.writes.next();
     // This takes the snapshot.
     let ledger = push::account_of(session, &request.replica).await?.ledger;
     let mut is_news = request.position.is_none() || ledger.applied != request.applied;
@@ -278,7 +281,7 @@ async fn compare_table(
     .await?;
     let (who, began_ns, catalog_version) = (
         session.who(),
-        session.worker.runtime.now_ns(),
+        session.worker().runtime.now_ns(),
         round.catalog_version,
     );
     let named = |difference| Difference {
@@ -292,7 +295,7 @@ async fn compare_table(
             && began_ns < due_ns(copy, catalog_version, round.request.wait_ms == 0)
     };
     if let Some(keys) = session
-        .worker
+        .worker()
         .node
         .sync
         .writes
@@ -324,7 +327,7 @@ async fn compare_table(
     let (sent, difference) = aside(session, is_large, compare).await?;
     let (is_polled, read_ns) = (
         source.is_polled(session).await,
-        session.worker.runtime.now_ns(),
+        session.worker().runtime.now_ns(),
     );
     let table = source.table.clone();
     let copy = Copied {

@@ -85,13 +85,13 @@ pub async fn push(session: &mut Session, request: &PushRequest) -> Result<PushRe
             Err(failure) => failure,
             Ok(account) if !account.has_merged => {
                 session.roll_back_block().await;
-                return Ok(account.ledger.reply(now_us(&session.worker)));
+                return Ok(account.ledger.reply(now_us(session.worker())));
             }
             Ok(account) => match session.commit_block().await {
                 Ok(()) => {
-                    let wakeups = &session.worker.node.sync.writes.wakeups;
+                    let wakeups = &session.worker().node.sync.writes.wakeups;
                     wakeups.wake(wakeup_of(&request.replica));
-                    return Ok(account.ledger.reply(now_us(&session.worker)));
+                    return Ok(account.ledger.reply(now_us(session.worker())));
                 }
                 Err(failure) => failure,
             },
@@ -106,7 +106,7 @@ pub async fn push(session: &mut Session, request: &PushRequest) -> Result<PushRe
 
 fn account_key(session: &Session, replica: &str) -> Vec<u8> {
     Kind::Ledger.key(
-        session.worker.database(),
+        session.worker().database(),
         CollectionId(0),
         replica.as_bytes(),
     )
@@ -116,7 +116,7 @@ fn account_key(session: &Session, replica: &str) -> Vec<u8> {
 pub(super) async fn account_of(session: &Session, replica: &str) -> Result<Account> {
     let ((statement, _snapshot), role) = (next_command(session).snapshot(), session.info().role.0);
     let account = match sync::get(
-        &session.worker,
+        session.worker(),
         &statement,
         &[account_key(session, replica)],
         Data::With,
@@ -141,7 +141,7 @@ pub(super) async fn account_of(session: &Session, replica: &str) -> Result<Accou
 fn account_entry(session: &Session, replica: &str, account: &Account) -> Entry {
     Entry::new(
         account_key(session, replica),
-        now_us(&session.worker),
+        now_us(session.worker()),
         false,
         account,
     )
@@ -191,7 +191,7 @@ async fn merge_all(session: &mut Session, request: &PushRequest) -> Result<Accou
 
 fn part_key(session: &Session, replica: &str, number: u32) -> Vec<u8> {
     let rest = [replica.as_bytes(), &[0], &number.to_be_bytes()].concat();
-    Kind::Held.key(session.worker.database(), CollectionId(0), &rest)
+    Kind::Held.key(session.worker().database(), CollectionId(0), &rest)
 }
 
 /// `None` if it has expired.
@@ -203,7 +203,7 @@ async fn held_part(
 ) -> Result<Option<Entry>> {
     let (statement, _snapshot) = next_command(session).snapshot();
     let keys = [part_key(session, replica, number)];
-    Ok(sync::get(&session.worker, &statement, &keys, data)
+    Ok(sync::get(session.worker(), &statement, &keys, data)
         .await?
         .pop())
 }
@@ -253,7 +253,7 @@ async fn take_part(
             account.has_merged = true;
             let entry = Entry::new(
                 part_key(session, replica, held),
-                now_us(&session.worker),
+                now_us(session.worker()),
                 true,
                 part,
             );

@@ -241,13 +241,13 @@ impl Source {
                 )?;
                 let key_of = |values: &Vec<Value>| {
                     Ok(stamps_key(
-                        session.worker.database(),
+                        session.worker().database(),
                         &self.table,
                         &key::of_all(&values[..self.table.key.len()])?,
                     ))
                 };
                 let keys = page.iter().map(key_of).collect::<Result<Vec<_>>>()?;
-                let stamps = sync::get(&session.worker, &statement, &keys, Data::Without).await?;
+                let stamps = sync::get(session.worker(), &statement, &keys, Data::Without).await?;
                 let versions =
                     BTreeMap::from_iter(stamps.into_iter().map(|entry| (entry.key, entry.time_us)));
                 let (table, columns, format) =
@@ -264,7 +264,7 @@ impl Source {
                     Ok(Vec::from_iter(page.iter().zip(&keys).map(row)))
                 };
                 rows.extend(match bytes > ROW_BYTES_MAX {
-                    true => offload(&session.worker, &deadline, render).await?,
+                    true => offload(session.worker(), &deadline, render).await?,
                     false => budget::scope(render)?,
                 });
                 deadline.check()?;

@@ -110,7 +110,7 @@ impl Planned {
 }
 
 async fn fires(session: &Session, trigger: &PlannedTrigger, old: &Row, new: &Row) -> Result<bool> {
-    let computer = Computer::new(session.worker.clone(), session.deadline());
+    let computer = Computer::new(session.worker().clone(), session.deadline());
     computer
         .fires(trigger, old.as_deref(), new.as_deref())
         .await
@@ -150,7 +150,7 @@ impl Handler for AsyncTrigger {
 
     async fn apply(&mut self, session: &mut Session, changes: &[TableChange]) -> Result<Applied> {
         let planned = Planned::new(session, self.0)?;
-        let runtime = session.worker.runtime.clone();
+        let runtime = session.worker().runtime.clone();
         // The transaction keeps the row locks of all its calls, and writers may wait for them.
         let end_ns = runtime.now_ns() + ASYNC_TRIGGER_BATCH_MS * 1_000_000;
         for (at, change) in changes.iter().enumerate() {

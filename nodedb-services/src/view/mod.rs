@@ -151,10 +151,10 @@ impl Handler for IncrementalView {
     }
 
     async fn apply(&mut self, session: &mut Session, events: &[Position]) -> Result<Applied> {
-        let runtime = session.worker.runtime.clone();
+        let runtime = session.worker().runtime.clone();
         let begin_ns = runtime.now_ns();
         let applied = match self.method {
-            Method::Refresh => self.refresh(&session.worker, &events[0]).await,
+            Method::Refresh => self.refresh(session.worker(), &events[0]).await,
             Method::ByKeys | Method::AllRows => self.maintain(session, &events[0]).await,
         };
         let too_large = [SqlState::OutOfMemory, SqlState::ProgramLimitExceeded];
@@ -186,7 +186,7 @@ impl IncrementalView {
     /// Runs in a transaction of its own, which moves the position. The runner then finds it moved, and reads it again.
     async fn refresh(&self, worker: &Rc<Worker>, from: &Position) -> Result<Applied> {
         let mut session = session_of(worker, &self.shared.consumer)?;
-        session.timeout_ns = None;
+        session.set_timeout_ns(None);
         let view = view_of(&session.catalog(), self.shared.consumer.id)?;
         let refresh = sql!("REFRESH MATERIALIZED VIEW {}", Sql::relation(&view.name));
         session.begin_block(Modes::default())?;
@@ -199,7 +199,7 @@ impl IncrementalView {
     }
 
     async fn maintain(&self, session: &Session, from: &Position) -> Result<Applied> {
-        let (worker, consumer) = (&session.worker, &self.shared.consumer);
+        let (worker, consumer) = (session.worker(), &self.shared.consumer);
         let transaction = session.transaction();
         let transaction =
             transaction.ok_or_else(|| Failure::internal("a batch without a transaction"))?;

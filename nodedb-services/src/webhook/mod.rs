@@ -46,7 +46,7 @@ impl Forwarder {
 
     /// `events`: JSON objects.
     async fn send(&mut self, session: &Session, events: &[&str]) -> Result<()> {
-        let (worker, node) = (&session.worker, &session.worker.node);
+        let (worker, node) = (session.worker(), &session.worker().node);
         let webhook = definition(&worker.catalog.load(), self.id)?;
         self.attempts_max = webhook.options.max_attempts;
         let delivery = Delivery {

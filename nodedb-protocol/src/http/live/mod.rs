@@ -171,7 +171,7 @@ async fn events(server: &Server, login: Admitted, statement: Text, options: Quer
                 if let Some(schema) = &options.schema {
                     schema.check(&session)?;
                 }
-                session.timeout_ns = options.timeout_ms.map(|ms| ms.saturating_mul(1_000_000));
+                session.set_timeout_ns(options.timeout_ms.map(|ms| ms.saturating_mul(1_000_000)));
                 let cancel = session.cancel().clone();
                 tokio::select! {
                     sent = send(&mut session, &login, &statement, &mut begun, &pieces_tx) => sent,
@@ -218,7 +218,7 @@ async fn send(
     begun: &mut Option<oneshot::Sender<Result<()>>>,
     pieces: &mpsc::Sender<Bytes>,
 ) -> Result<()> {
-    let node = session.worker.node.clone();
+    let node = session.worker().node.clone();
     let buffers = node.shared().buffers.of(session.claimant());
     let put = async |piece: Bytes| drop(pieces.send(piece).await);
     let mut live = LiveQueries::new(session)?;

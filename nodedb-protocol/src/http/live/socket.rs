@@ -101,7 +101,7 @@ async fn serve(mut session: Session, login: &Admitted, upgraded: Upgraded) {
         .max_message_size(Some(UNCOUNTED_BYTES_MAX));
     let io = TokioIo::new(upgraded);
     let mut socket = WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await;
-    let (node, cancel) = (session.worker.node.clone(), session.cancel().clone());
+    let (node, cancel) = (session.worker().node.clone(), session.cancel().clone());
     let served = async {
         let mut connection = Connection {
             socket: &mut socket,

@@ -224,7 +224,7 @@ impl Tool {
 /// A shorter `statement_timeout` of the role stays in force.
 fn limit_time(session: &mut Session, timeout_ms: u64) {
     let of_role = session.settings.statement_timeout_ns().unwrap_or(u64::MAX);
-    session.timeout_ns = Some(of_role.min(timeout_ms * 1_000_000));
+    session.set_timeout_ns(Some(of_role.min(timeout_ms * 1_000_000)));
 }
 
 /// The first rows of a statement. `finishes`: it runs to its end in any case.

@@ -725,7 +725,7 @@ impl Extended {
             .map(|bytes| bytes.len())
             .sum();
         let unnamed_bytes = if bind.portal.is_empty() { given } else { 0 };
-        let buffers = &session.worker.node.shared().buffers;
+        let buffers = &session.worker().node.shared().buffers;
         let buffer = buffers.of(session.claimant()).reserve(unnamed_bytes)?;
         let memory = (!bind.portal.is_empty()).then(|| {
             let own = bind.portal.len() + given + size_of_val(&parameters[..]);

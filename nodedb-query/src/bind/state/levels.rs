@@ -133,6 +133,7 @@ impl Levels {
     /// Leaves the query level that the last [`Levels::push`] entered. Its state is dropped, except for the fields that it
     /// shares with the enclosing level.
     pub fn pop(&mut self) {
+        debug_assert!(!self.outer.is_empty(), "a pop without a push");
         if let Some(mut outer) = self.outer.pop() {
             outer
                 .nesting
