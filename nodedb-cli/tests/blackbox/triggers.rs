@@ -299,7 +299,7 @@ async fn a_busy_async_trigger_takes_no_time_from_the_control_workers() {
     let mut all = 0;
     while all < 100 {
         run(&client, "INSERT INTO work SELECT generate_series(1, 10)").await;
-        run(&client, "WAIT FOR CONSUMER").await;
+        run(&client, "WAIT FOR CONSUMERS").await;
         all = ticks("ndb-control") - before + ticks("ndb-services");
     }
     let of_control = ticks("ndb-control") - before;

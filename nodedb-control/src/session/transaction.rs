@@ -106,9 +106,9 @@ impl Session {
     }
 
     /// Whether the statements of a multi-statement query must run as one transaction. They must if any of them writes,
-    /// takes locks, begins or ends a transaction, or has a transaction-scoped effect, as `SET LOCAL` has.
+    /// takes locks, begins or ends a transaction, or changes the state of the session, as `SET` does.
     pub fn are_together(all: &[std::sync::Arc<Parsed>]) -> bool {
-        all.len() > 1 && all.iter().any(|p| p.acts() || p.has_local_effect())
+        all.len() > 1 && all.iter().any(|p| p.acts() || p.changes_session())
     }
 
     /// Begins an implicit transaction, which ends with the client's current message. Does nothing if a transaction is open.

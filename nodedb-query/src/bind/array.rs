@@ -7,14 +7,14 @@ use nodedb_expr::coercion::{casts_on_assignment, common_type, plain};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::array::{MADE, STACKED};
 use nodedb_expr::function::overloads;
-use nodedb_expr::type_name::array_type;
+use nodedb_expr::type_name::{array_type, catalog_type};
 use nodedb_types::value::{Array, Dimension, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 
 use super::name::fold_case;
 use super::record::call;
-use super::{Binder, document, type_of, variable};
+use super::{Binder, document, registry, type_of, variable};
 
 /// Returns the elements of an `ARRAY[…]` constructor, or `None` for any other expression.
 pub(super) fn items_of(e: &ast::Expr) -> Option<&[ast::Expr]> {
@@ -35,9 +35,15 @@ pub(super) fn written_elements(e: &ast::Expr) -> Option<Cow<'_, [ast::Expr]>> {
     else {
         return items_of(e).map(Cow::Borrowed);
     };
+    // In parentheses, a name does not count as a literal whose cast the text of a definition has.
+    let is_name = matches!(catalog_type(element), Some(CatalogType::Registered(_)));
+    let operand = |item: &ast::Expr| match item {
+        ast::Expr::Value(_) if is_name => ast::Expr::Nested(Box::new(item.clone())),
+        _ => item.clone(),
+    };
     let cast = |item: &ast::Expr| ast::Expr::Cast {
         kind: ast::CastKind::Cast,
-        expr: Box::new(item.clone()),
+        expr: Box::new(operand(item)),
         data_type: (**element).clone(),
         format: None,
         array: false,
@@ -83,6 +89,7 @@ impl Binder<'_> {
             let parts = items.into_iter().map(|item| self.coerce(item, returns));
             return Ok(call(&STACKED, parts.collect::<Result<_>>()?, returns));
         }
+        registry::check_array_items(self, &items)?;
         self.call(MADE, items, span)
     }
 

@@ -123,6 +123,22 @@ pub(super) fn registered_array(
     )
 }
 
+/// Fails with 0A000 if a policy, a check or a routine builds an array from computed values of a type such as `regclass`. The
+/// array holds their names, which depend on the search path of each reader.
+pub(super) fn check_array_items(binder: &Binder<'_>, items: &[Expr]) -> Result<()> {
+    if !is_defining(&binder.definition) || binder.definition.is_view() {
+        return Ok(());
+    }
+    for item in items.iter().filter(|item| !item.columns().is_empty()) {
+        if let Some(CatalogType::Registered(registry)) = binder.statement.columns.shown_as(item) {
+            let name = registry.type_name();
+            let what = format!("an array of {name} columns in this definition");
+            return Err(Failure::unsupported(what).with_hint("Cast the elements to oid."));
+        }
+    }
+    Ok(())
+}
+
 /// Converts a value for assignment to a column of a catalog type such as `oid`, `name` or `regclass`.
 pub(super) fn as_catalog_type(binder: &mut Binder<'_>, e: Expr, to: CatalogType) -> Result<Expr> {
     binder.statement.parameters.show_as(&e, Some(to));

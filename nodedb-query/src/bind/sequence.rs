@@ -12,7 +12,7 @@ use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
 use super::state::Statement;
-use super::{Binder, catalog, define, resolve};
+use super::{Binder, catalog, define, registry, resolve};
 
 pub(super) fn is_default(e: &ast::Expr) -> bool {
     matches!(e, ast::Expr::Identifier(ident)
@@ -198,12 +198,15 @@ pub(super) fn call(
     };
     resolve::note_object_literal(binder, Registry::Relation, first);
     let sequence = match binder.expr(first)? {
+        name @ Expr::Unknown(Unknown::Text(..)) if !matches!(first, ast::Expr::Value(_)) => {
+            registry::unmarked(registry::registered(binder, name, Registry::Relation)?)
+        }
         Expr::Unknown(Unknown::Text(text, position)) => {
             let oid = catalog::relation_oid(binder, &text, position)?;
             Expr::Constant(Value::Int8(oid), DataType::Int8)
         }
         Expr::Unknown(unknown) => binder.coerce(Expr::Unknown(unknown), DataType::Text(None))?,
-        other => super::registry::unmarked(other),
+        other => registry::unmarked(other),
     };
     if let Expr::Constant(Value::Int8(oid), _) = &sequence
         && sequence_of_oid(*oid).is_none()

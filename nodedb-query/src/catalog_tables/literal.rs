@@ -65,8 +65,13 @@ impl ObjectLiteral {
 
     /// Casts a string literal to an object identifier type, so that [`ObjectLiteral::all_in`] finds it in a stored text.
     pub fn cast(string: &Expr, registry: Registry) -> Result<Expr> {
+        // A template would put the string in parentheses, where it is no longer found.
         let to = Sql::catalog_type(CatalogType::Registered(registry));
-        sql!("{}::{}", Sql::expression(string), to).expr()
+        let mut cast = sql!("NULL::{}", to).expr()?;
+        if let Expr::Cast { expr, .. } = &mut cast {
+            **expr = string.clone();
+        }
+        Ok(cast)
     }
 
     /// Looks up the object that this literal names along `path`, and returns its OID if it exists.

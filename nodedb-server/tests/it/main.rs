@@ -5,6 +5,7 @@ mod advisory;
 mod audit;
 mod conflicts;
 mod constraints;
+mod consumers;
 mod cursors;
 mod databases;
 mod details;

@@ -807,5 +807,8 @@ fn a_local_effect_lasts_for_the_statements_of_its_message() {
             assert_eq!(all.last().map(String::as_str), Some(last), "{message}");
             assert_eq!(rows(&client, "SELECT current_user").await, own);
         }
+        let failing = client.simple_query("SET ROLE guest; SELECT 1 / 0; RESET ROLE");
+        assert_eq!(code(failing.await), "22012");
+        assert_eq!(rows(&client, "SELECT current_user").await, own);
     });
 }

@@ -20,6 +20,7 @@ use crate::statement::cursor::CursorStatement;
 use crate::statement::object::ObjectStatement;
 use crate::statement::schema::SchemaStatement;
 use crate::statement::setting::SettingStatement;
+use crate::statement::transaction::Control;
 use crate::statement::{self, Class, Syntax};
 use crate::tokens::{LineStarts, tokenize};
 use crate::{limits, query, unsupported};
@@ -98,14 +99,17 @@ impl Parsed {
             || matches!(self.syntax.class, Class::Transaction | Class::Prepared)
     }
 
-    /// Whether the statement may have an effect that lasts only until its transaction ends, as `SET LOCAL` does. If so, the
-    /// other statements that the client sent with it must run in the same transaction.
-    pub fn has_local_effect(&self) -> bool {
+    /// Whether the statement changes session state that ends or rolls back with its transaction, as `SET` and `SET LOCAL`
+    /// do. If so, the other statements that the client sent with it must run in the same transaction.
+    pub fn changes_session(&self) -> bool {
         match &self.statement {
-            Statement::Setting(setting) => matches!(
+            Statement::Setting(setting) => !matches!(
                 **setting,
-                SettingStatement::Set { is_local: true, .. }
-                    | SettingStatement::SetZoneOffset { is_local: true, .. }
+                SettingStatement::Show(_) | SettingStatement::Discard(_)
+            ),
+            Statement::Transaction(control) => matches!(
+                control,
+                Control::Set(_) | Control::SetSession(_) | Control::SetConstraints { .. }
             ),
             Statement::Cursor(cursor) => {
                 matches!(**cursor, CursorStatement::Declare { is_held: false, .. })

@@ -4,6 +4,9 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use arrow::array::RecordBatch;
+use nodedb_control::session::Session;
+use nodedb_control::session::execution::{Execution, Tag};
+use nodedb_sql::parse::Statement;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::{Portal, Run};
@@ -11,8 +14,6 @@ use crate::pgwire::reply;
 use crate::pgwire::results::{Stop, check_alive, complete, count_rows, watched};
 use crate::pgwire::socket::{OUT_BYTES, Socket};
 use crate::pgwire::value::{self, Form};
-use nodedb_control::session::Session;
-use nodedb_control::session::execution::{Execution, Tag};
 
 /// Runs or resumes a portal, and sends at most `rows_max` rows (0: all).
 pub(in crate::pgwire) async fn execute(
@@ -31,8 +32,10 @@ pub(in crate::pgwire) async fn execute(
     });
     let (mut execution, rest) = match state {
         Run::Waiting => {
-            // Its effect must last until the Sync.
-            if statement.parsed.has_local_effect() {
+            // A local change must last until the Sync, and an error before that must undo any change.
+            // As in PostgreSQL, a pipeline is not enough for a cursor.
+            let is_cursor = matches!(statement.parsed.statement, Statement::Cursor(_));
+            if statement.parsed.changes_session() && !is_cursor {
                 session.begin_implicit();
             }
             session.is_pausing = rows_max > 0 && session.is_in_transaction() && !statement.writes();
