@@ -164,7 +164,7 @@ pub(super) fn clear_temporary(session: &mut Session) -> Option<impl Future<Outpu
             Ok(_) => transaction.commit(&context).await,
             Err(failure) => Err(failure),
         };
-        // What is left then goes with the next start.
+        // If this fails, the next startup drops the remaining temporary objects.
         if cleared.is_err() {
             transaction.roll_back().await;
         }

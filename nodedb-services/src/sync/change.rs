@@ -256,7 +256,7 @@ pub(super) async fn merge_change(
     key::check_length(&row_key)?;
     let stamps_key = stamps_key(session.worker().database(), &table, &row_key);
     let (mut stored, before) = locked_row(session, &typed, &row_key, &stamps_key).await?;
-    // The role must not learn more of a row that it cannot see than SQL would tell it.
+    // A push must reveal no more about a row hidden by row-level security than SQL does.
     let is_guarded = table.policies.hold_for(&table.access, &session.who());
     if is_guarded
         && change.op != Op::Update
