@@ -1,7 +1,7 @@
 //! PostgreSQL's protocol: statements, portals, errors, COPY, and what is refused.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 
 use bytes::{BufMut, BytesMut};
 use futures::{SinkExt, TryStreamExt, pin_mut};
@@ -366,35 +366,81 @@ fn equal_parameters_make_one_ranking() {
     node.stop().expect("stops");
 }
 
+/// Protocol messages that a client sends at once, in an order that the driver cannot produce.
+struct Messages(Vec<u8>);
+
+impl Messages {
+    fn login() -> Messages {
+        Messages(Vec::new()).push(b"", b"\0\x03\0\0user\0me\0database\0nodedb\0\0")
+    }
+
+    fn push(mut self, kind: &[u8], body: &[u8]) -> Messages {
+        self.0.extend(kind);
+        self.0.extend((body.len() as u32 + 4).to_be_bytes());
+        self.0.extend(body);
+        self
+    }
+
+    fn query(self, sql: &str) -> Messages {
+        self.push(b"Q", format!("{sql}\0").as_bytes())
+    }
+
+    /// Adds Parse, Bind and Execute for each statement, and one Sync.
+    fn pipeline(mut self, statements: &[&str]) -> Messages {
+        for sql in statements {
+            self = self.push(b"P", format!("\0{sql}\0\0\0").as_bytes());
+            self = self.push(b"B", &[0; 8]).push(b"E", &[0; 5]);
+        }
+        self.push(b"S", b"")
+    }
+
+    /// Sends the messages, and returns the server's answers once it has closed the connection.
+    fn send(self, address: SocketAddr) -> String {
+        let mut socket = TcpStream::connect(address).expect("connects");
+        socket
+            .set_read_timeout(Some(crate::transactions::SOON))
+            .expect("a timeout");
+        socket.write_all(&self.0).expect("sends");
+        let mut answer = Vec::new();
+        socket.read_to_end(&mut answer).expect("is closed");
+        String::from_utf8_lossy(&answer).into_owned()
+    }
+}
+
 /// The client would wait for ever if the server skipped the message while it looks for a Sync.
 #[test]
 fn a_query_in_place_of_copy_data_ends_the_connection() {
     let folder = Folder::new();
     let node = open(&folder, 1);
-    let mut out = Vec::new();
-    let mut message = |kind: &[u8], body: &[u8]| {
-        out.extend(kind);
-        out.extend((body.len() as u32 + 4).to_be_bytes());
-        out.extend(body);
-    };
-    message(b"", b"\0\x03\0\0user\0me\0database\0nodedb\0\0");
-    message(b"Q", b"CREATE TABLE t (a int)\0");
-    message(b"P", b"\0COPY t FROM STDIN\0\0\0");
-    message(b"B", &[0; 8]);
-    message(b"E", &[0; 5]);
-    message(b"S", b"");
-    message(b"Q", b"SELECT 1\0");
-    let mut socket = TcpStream::connect(node.addresses().pg).expect("connects");
-    socket
-        .set_read_timeout(Some(crate::transactions::SOON))
-        .expect("a timeout");
-    socket.write_all(&out).expect("sends");
-    let mut answer = Vec::new();
-    socket.read_to_end(&mut answer).expect("is closed");
-    let answer = String::from_utf8_lossy(&answer);
+    let answer = Messages::login()
+        .query("CREATE TABLE t (a int)")
+        .pipeline(&["COPY t FROM STDIN"])
+        .query("SELECT 1")
+        .send(node.addresses().pg);
     assert!(
         answer.contains("FATAL") && answer.contains("08P01"),
         "{answer}"
     );
+    node.stop().expect("stops");
+}
+
+#[test]
+fn settings_in_a_pipeline_belong_to_its_transaction() {
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    let is_guest = |label| format!("SELECT '{label} ' || (current_user = 'guest')::text");
+    let answer = Messages::login()
+        .query("CREATE ROLE guest")
+        .query("CREATE TABLE t (a int)")
+        .pipeline(&["SET LOCAL ROLE guest", &is_guest("inside")])
+        .query(&is_guest("after"))
+        .pipeline(&["SET ROLE guest", "SELECT 1 / 0"])
+        .query(&is_guest("failed"))
+        .pipeline(&["SET TRANSACTION READ ONLY", "INSERT INTO t VALUES (1)"])
+        .push(b"X", b"")
+        .send(node.addresses().pg);
+    for expected in ["inside true", "after false", "failed false", "25006"] {
+        assert!(answer.contains(expected), "no {expected} in {answer}");
+    }
     node.stop().expect("stops");
 }
