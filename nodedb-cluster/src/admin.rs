@@ -300,5 +300,12 @@ pub fn transfer(data_dir: &Path, to: Option<NodeId>) -> Result<NodeId> {
         }
     }
     let message = "leadership was not transferred";
-    Err(refusal.unwrap_or_else(|| Failure::new(SqlState::CannotConnectNow, message)))
+    let detail = match leader()? {
+        Some(node) => format!("Node {node} is the leader."),
+        None => "The cluster has no leader.".to_owned(),
+    };
+    let timed_out = Failure::new(SqlState::CannotConnectNow, message)
+        .with_detail(detail)
+        .with_hint("Run ndb cluster status to see the problems of each node.");
+    Err(refusal.unwrap_or(timed_out))
 }

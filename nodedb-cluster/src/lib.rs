@@ -7,7 +7,7 @@
 //! | [`link`] | turns the cores' records into entries, and committed entries into deliveries |
 //! | `driver` | connects a link to Raft; the lease |
 //! | `log`, `machine` | openraft's storage: the log on disk, and what is applied |
-//! | `identity`, `wire`, `transport`, `serve` | certificates, messages, and both sides of a connection between nodes |
+//! | `identity`, `wire`, `pool`, `transport`, `serve` | certificates, messages, and both sides of a connection between nodes |
 //! | `snapshot`, `staging` | copies a data directory to a node that the log cannot bring up to date |
 //! | `catch_up` | keeps the log that such a node needs |
 //! | `monitor`, `lag` | health, the truncation of the log, and changes of the members |
@@ -23,6 +23,7 @@ pub mod link;
 mod log;
 mod monitor;
 mod node;
+mod pool;
 mod raft;
 mod serve;
 mod staging;

@@ -99,7 +99,7 @@ fn poll_members(
     }
 }
 
-/// Polls a node's status. The connection also tells it this node's address.
+/// Polls a node's status, and keeps spare connections to it. Each new connection tells the node this node's address.
 async fn poll(shared: Arc<Shared>, node: NodeId) {
     let client = Client::new(&shared, node);
     let mut failure = None;
@@ -137,7 +137,11 @@ async fn poll(shared: Arc<Shared>, node: NodeId) {
             }
         }
         // reason: it is periodic work.
-        tokio::time::sleep(pause).await;
+        let next_round = tokio::time::sleep(pause);
+        if failure.is_none() {
+            client.open_spare().await;
+        }
+        next_round.await;
     }
 }
 

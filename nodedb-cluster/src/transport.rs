@@ -14,10 +14,11 @@ use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::machine::Snapshot;
+use crate::pool::Pool;
 use crate::shared::Shared;
 use crate::snapshot;
-use crate::types::{NodeId, Position, Types, Vote};
-use crate::wire::{self, Purpose, Request, Response, Stream, within};
+use crate::types::{NodeId, Position, Types, Vote, lock};
+use crate::wire::{self, Purpose, Request, Response, within};
 
 /// The time for an answer. After that the connection is given up: TCP would take long to recover from a partition.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -26,8 +27,8 @@ const APPEND_MAX: Duration = Duration::from_secs(5);
 
 type Call = (Request, oneshot::Sender<io::Result<Response>>);
 
-/// A connection to one node, which is opened when it is needed. A task owns the socket, so a caller that stops waiting
-/// does not break it.
+/// Sends requests to one node, one at a time, over the connections of its [`Pool`]. A separate task performs each
+/// request, so a caller can stop waiting without breaking the connection.
 pub struct Client {
     shared: Arc<Shared>,
     pub target: NodeId,
@@ -39,11 +40,10 @@ impl Client {
         let (calls, mut queue) = mpsc::channel::<Call>(1);
         let own = shared.clone();
         tokio::spawn(async move {
-            let mut stream = None;
             while let Some((request, answer)) = queue.recv().await {
                 if !answer.is_closed() {
                     // The caller may have stopped waiting meanwhile.
-                    let _ = answer.send(call(&own, target, &mut stream, &request).await);
+                    let _ = answer.send(call(&own, target, &request).await);
                 }
             }
         });
@@ -61,6 +61,15 @@ impl Client {
         answered.await.map_err(io::Error::other)?
     }
 
+    /// Opens one more connection to the node if its pool has too few.
+    pub async fn open_spare(&self) {
+        if with_pool(&self.shared, self.target, |pool| pool.needs_spare())
+            && let Ok(stream) = self.shared.connect(self.target, Purpose::Requests).await
+        {
+            with_pool(&self.shared, self.target, |pool| pool.put(stream));
+        }
+    }
+
     async fn ask_vote(&self, request: Request) -> Result<VoteResponse<Types>, RPCError<Types>> {
         match self.ask(request).await.map_err(unreachable)? {
             Response::Vote(response) => Ok(response),
@@ -69,14 +78,16 @@ impl Client {
     }
 }
 
-/// Keeps the connection only if the request was answered.
-async fn call(
-    shared: &Shared,
-    target: NodeId,
-    kept: &mut Option<Stream>,
-    request: &Request,
-) -> io::Result<Response> {
-    let mut stream = match kept.take() {
+fn with_pool<T>(shared: &Shared, node: NodeId, work: impl FnOnce(&mut Pool) -> T) -> T {
+    match lock(&shared.peers).get_mut(&node) {
+        Some(peer) => work(&mut peer.pool),
+        // The node has never answered, or was removed. No connection to it is kept.
+        None => work(&mut Pool::default()),
+    }
+}
+
+async fn call(shared: &Shared, target: NodeId, request: &Request) -> io::Result<Response> {
+    let mut stream = match with_pool(shared, target, Pool::take) {
         Some(stream) => stream,
         None => shared.connect(target, Purpose::Requests).await?,
     };
@@ -84,9 +95,13 @@ async fn call(
         Request::Append(append) if !append.entries.is_empty() => APPEND_MAX,
         _ => ANSWER_MAX,
     };
-    let response = within(most, wire::ask(&mut stream, request)).await?;
-    *kept = Some(stream);
-    Ok(response)
+    let response = within(most, wire::ask(&mut stream, request)).await;
+    with_pool(shared, target, |pool| match response {
+        Ok(_) => pool.put(stream),
+        // A restart of the node or a partition breaks the idle connections too.
+        Err(_) => pool.clear(),
+    });
+    response
 }
 
 fn unreachable(error: io::Error) -> Unreachable<Types> {

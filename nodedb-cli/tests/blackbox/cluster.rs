@@ -61,7 +61,8 @@ pub async fn until(server: &Server, sql: &str, expected: &str) {
     let began = Instant::now();
     loop {
         let config = format!(
-            "host=127.0.0.1 port={} user=test dbname=nodedb",
+            "host={} port={} user=test dbname=nodedb",
+            server.pg.ip(),
             server.pg.port()
         );
         let answer = async {

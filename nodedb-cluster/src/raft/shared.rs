@@ -23,6 +23,7 @@ use crate::lag::Backlog;
 use crate::link::Checked;
 use crate::log::RaftLog;
 use crate::machine::Machine;
+use crate::pool::Pool;
 use crate::snapshot::{Install, SnapshotFiles};
 use crate::types::{NodeId, Position, Types, lock};
 use crate::wire::{self, ClientAddresses, Hello, Member, Purpose, Status, Stream};
@@ -103,6 +104,7 @@ pub struct Peer {
     /// The address that the peer gave when it last connected. The membership in the log may have an older address.
     pub address: Option<String>,
     pub status: Option<(Status, Instant)>,
+    pub pool: Pool,
 }
 
 /// This node's view of the cluster: the current leader and the reachable members. Client connections that are relayed to

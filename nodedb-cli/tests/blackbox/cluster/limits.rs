@@ -1,7 +1,8 @@
-//! A cluster at its limits: a follower that lags, a join under writes, backups by several leaders, and many databases.
+//! A cluster at its limits: a follower that lags, slow handshakes, a join under writes, backups by several leaders, and
+//! many databases.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
@@ -108,31 +109,58 @@ fn forward(mut from: TcpStream, mut to: TcpStream, gate: Option<&Gate>) {
 
 type Gate = std::sync::Mutex<Option<mpsc::Receiver<()>>>;
 
-/// Forwards connections to the same port of 127.0.0.2. The first large transfer stalls, and breaks when the sender is
-/// dropped.
-fn stalling_proxy() -> (SocketAddr, mpsc::Sender<()>) {
+/// Returns a command for a node that the others reach only through a proxy. The proxy delays each new connection by
+/// `delay`. With `stall`, the first large transfer stalls, and breaks when the channel's sender is dropped.
+fn behind_proxy(data: &Path, delay: Duration, stall: Option<mpsc::Receiver<()>>) -> Command {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let own = listener.local_addr().expect("it is bound");
-    let (sender, receiver) = mpsc::channel();
-    let gate = std::sync::Arc::new(Gate::new(Some(receiver)));
+    let proxy = listener.local_addr().expect("it is bound");
+    let connect = move |near: TcpStream, gate: &Gate| {
+        // reason: it stands for the handshakes of a slow network.
+        std::thread::sleep(delay);
+        let far = TcpStream::connect(("127.0.0.2", proxy.port()))?;
+        near.set_nodelay(true)?;
+        far.set_nodelay(true)?;
+        let (near_too, far_too) = (near.try_clone()?, far.try_clone()?);
+        std::thread::spawn(move || forward(far_too, near_too, None));
+        forward(near, far, Some(gate));
+        std::io::Result::Ok(())
+    };
+    let gate = std::sync::Arc::new(Gate::new(stall));
     std::thread::spawn(move || {
         for near in listener.incoming().flatten() {
-            let Ok(far) = TcpStream::connect(("127.0.0.2", own.port())) else {
-                continue;
-            };
-            let [near_too, far_too] = [&near, &far].map(|socket| {
-                socket.set_nodelay(true).expect("a socket");
-                socket.try_clone().expect("a socket")
-            });
             let gate = gate.clone();
-            std::thread::spawn(move || forward(near, far, Some(&gate)));
-            std::thread::spawn(move || forward(far_too, near_too, None));
+            std::thread::spawn(move || connect(near, &gate));
         }
     });
-    (own, sender)
+    let mut command = serving(data, &["--listen", "127.0.0.2", "--cores", "1"]);
+    command.args(["--cluster-port", &proxy.port().to_string()]);
+    command.args(["--advertise", &proxy.to_string()]);
+    command
 }
 
-/// A leader, and a node that joins it through [`stalling_proxy`].
+#[tokio::test]
+async fn a_leader_is_elected_although_connecting_takes_longer_than_a_vote_may() {
+    let folder = Folder::new("slow-handshakes");
+    let data = |node: usize| folder.path().join(format!("node{node}"));
+    let command = |node| behind_proxy(&data(node), Duration::from_millis(600), None);
+    let token = printed(&ndb(&["cluster", "init"], &data(1)));
+    let mut nodes = vec![Server::launch(&mut command(1)).expect("it starts")];
+    rows(&nodes[0].connect().await, "CREATE TABLE t AS SELECT 7 AS n").await;
+    let peer = address(&nodes[0].ready, "peer=").to_string();
+    for node in [2, 3] {
+        let join = ["--join", &peer, "--join-token", &token];
+        nodes.push(Server::launch(command(node).args(join)).expect("it joins"));
+    }
+    let voters = "SELECT count(*) FROM ndb_nodes WHERE role <> 'learner' AND problem IS NULL";
+    until(&nodes[0], voters, "3").await;
+
+    printed(&ndb(&["cluster", "transfer", "2"], &data(2)));
+    until(&nodes[1], voters, "3").await;
+    nodes.remove(1).kill();
+    until(&nodes[0], "SELECT n FROM t", "7").await;
+}
+
+/// A leader, and a node that joins it through a proxy that stalls.
 struct Join {
     leader: Server,
     joining: std::process::Child,
@@ -170,11 +198,9 @@ async fn write_during_a_join(fault: &str) -> Join {
     };
     write(0..15).await;
 
-    let (proxy, stall) = stalling_proxy();
+    let (stall, stalled) = mpsc::channel();
     let peer = address(&leader.ready, "peer=").to_string();
-    let mut command = serving(&second, &["--listen", "127.0.0.2", "--cores", "1"]);
-    command.args(["--cluster-port", &proxy.port().to_string()]);
-    command.args(["--advertise", &proxy.to_string()]);
+    let mut command = behind_proxy(&second, Duration::ZERO, Some(stalled));
     command.args(["--join", &peer, "--join-token", &token]);
     command.stderr(std::fs::File::create(&logs[1]).expect("a file"));
     let join = Join {
