@@ -4,10 +4,12 @@ mod limits;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use nodedb_client::Client;
 use serde_json::json;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinHandle;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Error, NoTls, SimpleQueryMessage};
@@ -29,9 +31,19 @@ fn printed(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
+/// Waits until the test may start a cluster. At most one runs for each processor, whatever the number of test threads.
+/// Nodes that get too little CPU time miss their heartbeats and lose the lead.
+async fn reserve_processor() -> SemaphorePermit<'static> {
+    static PROCESSORS: LazyLock<Semaphore> = LazyLock::new(|| {
+        Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))
+    });
+    PROCESSORS.acquire().await.expect("it is never closed")
+}
+
 struct Cluster {
     folder: Folder,
     token: String,
+    _processor: SemaphorePermit<'static>,
 }
 
 impl Cluster {
@@ -91,6 +103,7 @@ async fn grow() -> (Cluster, Vec<Server>) {
     let mut cluster = Cluster {
         folder: Folder::new("cluster"),
         token: String::new(),
+        _processor: reserve_processor().await,
     };
     let start = Start {
         cores: 2,

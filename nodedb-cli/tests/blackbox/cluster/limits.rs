@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use tokio_postgres::{Client, NoTls};
 
-use super::{Cluster, grow, leader_of, ndb, printed, until};
+use super::{Cluster, grow, leader_of, ndb, printed, reserve_processor, until};
 use crate::http::request;
 use crate::load::rows;
 use crate::server::{Folder, HANG_MAX, Server, address, serving};
@@ -140,6 +140,7 @@ fn behind_proxy(data: &Path, delay: Duration, stall: Option<mpsc::Receiver<()>>)
 
 #[tokio::test]
 async fn a_leader_is_elected_although_connecting_takes_longer_than_a_vote_may() {
+    let _processor = reserve_processor().await;
     let folder = Folder::new("slow-handshakes");
     let data = |node: usize| folder.path().join(format!("node{node}"));
     let command = |node| behind_proxy(&data(node), Duration::from_millis(600), None);
@@ -217,6 +218,7 @@ async fn write_during_a_join(fault: &str) -> Join {
 
 #[tokio::test]
 async fn a_join_under_writes_keeps_the_log_and_resumes_its_snapshot() {
+    let _processor = reserve_processor().await;
     let mut join = write_during_a_join("").await;
     until_logged(&join.logs[0], "the log is kept beyond --raft-log").await;
     join.stall = None;
@@ -232,6 +234,7 @@ async fn a_join_under_writes_keeps_the_log_and_resumes_its_snapshot() {
 #[tokio::test]
 #[cfg(debug_assertions)]
 async fn a_join_fails_with_a_reason_if_the_leader_has_no_room_for_its_log() {
+    let _processor = reserve_processor().await;
     let mut join = write_during_a_join("no_room").await;
     until_logged(&join.logs[0], "a node cannot catch up").await;
     join.stall = None;
