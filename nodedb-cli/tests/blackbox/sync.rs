@@ -204,3 +204,23 @@ async fn pulled_rows_keep_exclusion_constraints_and_leave_foreign_keys_unvalidat
     let unvalidated = "SELECT count(*) FROM pg_constraint WHERE NOT convalidated";
     assert_eq!(value(&replica, unvalidated).await, "3");
 }
+
+#[tokio::test]
+async fn the_writes_of_a_routine_follow_those_of_its_statement() {
+    let folder = Folder::new("sync-routine");
+    let [(_home, server), (_away, replica)] = pair(&folder).await;
+    for transaction in [
+        "CREATE FUNCTION mark() RETURNS trigger LANGUAGE plpgsql AS \
+            'BEGIN UPDATE boxes SET label = ''older''; RETURN NEW; END'",
+        "CREATE TRIGGER mark BEFORE INSERT ON boxes FOR EACH ROW EXECUTE FUNCTION mark()",
+        "INSERT INTO boxes VALUES (1, 1), (2, 2)",
+        "CREATE FUNCTION relabel() RETURNS int LANGUAGE plpgsql AS \
+            'BEGIN UPDATE boxes SET label = ''last'' WHERE id = 2; RETURN 1; END'",
+        "UPDATE boxes SET label = 'first' WHERE id = 2 RETURNING relabel()",
+    ] {
+        run(&replica, transaction).await;
+    }
+    let done = texts(&replica, ROWS).await;
+    exchange(&replica).await;
+    assert_eq!(texts(&server, ROWS).await, done);
+}

@@ -3,7 +3,7 @@
 //! | stage | runs | in |
 //! |---|---|---|
 //! | 1. `BEFORE` statement triggers | once for each table and event | [`Pipeline::write`] |
-//! | 2. write, with `BEFORE` row triggers and the history | for each write: the statement, a part of its WITH clause, or a referential action | [`Pipeline::write`] |
+//! | 2. write, with `BEFORE` row triggers, the history and the outbox | for each write: the statement, a part of its WITH clause, or a referential action | [`Pipeline::write`] |
 //! | 3. unique | for each write, in their order; at once if routines can see the rows | [`Pipeline::finish`] |
 //! | 4. foreign key and portion | the same; referential actions and remainders are new writes, which join the queue | [`Pipeline::finish`] |
 //! | 5. sync and audit | the same | [`Pipeline::finish`] |
@@ -21,6 +21,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
+use nodedb_bridge::plan::CommandNumber;
 use nodedb_planner::plan::trigger::Triggers;
 use nodedb_planner::plan::{self, Returning, WritePlan, WriteSource};
 use nodedb_types::trigger::{Event, Timing};
@@ -101,6 +102,8 @@ pub(super) struct Pipeline {
     in_use: BTreeMap<CollectionId, Rc<[CollectionId]>>,
     /// A referential action or a remainder has joined the queue.
     has_nested: bool,
+    /// The command of the first write to a subscribed table. It identifies the statement in the outbox.
+    outbox_statement: Option<CommandNumber>,
 }
 
 impl Pipeline {
@@ -151,6 +154,12 @@ impl Pipeline {
         context.count_write(counted, done.affected);
         if !is_indexed && collection.properties.versioning.is_some() {
             Box::pin(history::record(context, command, &collection, &changes)).await?;
+        }
+        if !is_indexed && collection.properties.subscribed.is_some() {
+            let number = command.transaction_ref.command;
+            let statement = *self.outbox_statement.get_or_insert(number);
+            let added = sync::add_to_outbox(context, command, statement, &collection, &changes);
+            Box::pin(added).await?;
         }
         if !is_indexed && context.routines.is_some() {
             unique::update_all(context, command, (&collection, &watched), &changes).await?;

@@ -7,7 +7,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::expression::{Rewrite, RowRewrite};
-use nodedb_bridge::plan::{Lock, LockRow, LockRows, LockWaiting, Locked, OnConflict, RowWrite};
+use nodedb_bridge::plan::{
+    CommandNumber, Lock, LockRow, LockRows, LockWaiting, Locked, OnConflict, RowWrite,
+};
 use nodedb_planner::plan::{Change, Watched};
 use nodedb_sync::merge::Stamps;
 use nodedb_sync::{CHANGE_BYTES_MAX, Edit, Op, Trigger, Write, to_json};
@@ -152,6 +154,7 @@ fn changes_key(table: &Collection, change: &Change) -> bool {
     })
 }
 
+/// Notes the written keys for pulls and subscriptions, and stamps the rows of a synced table.
 pub(super) async fn record(
     context: &StatementContext,
     command: &Command,
@@ -174,29 +177,50 @@ pub(super) async fn record(
     command
         .transaction
         .note_synced(table.id, (!changes.is_empty()).then_some(keys));
+    if table.properties.subscribed.is_some() {
+        return Ok(());
+    }
+    let columns = Vec::from_iter(table.kept().filter(|at| !table.is_key(*at)));
+    for steps in steps(changes, &columns) {
+        for steps in steps.chunks(PAGE_ROWS) {
+            stamp(context, command, table, steps).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Adds the changes of a subscribed table to the outbox. Does nothing for other tables.
+///
+/// The outbox is replayed in its order. So this must be called before any routine can write the same rows again.
+/// `statement` is the same for a statement and its referential actions.
+pub(super) async fn add_to_outbox(
+    context: &StatementContext,
+    command: &Command,
+    statement: CommandNumber,
+    table: &Collection,
+    changes: &[Change],
+) -> Result<()> {
     let subscribed = table.properties.subscribed.as_ref();
-    if subscribed.is_some() && changes.iter().any(|change| changes_key(table, change)) {
+    let Some(subscribed) = subscribed.filter(|_| !is_pulled(context, table)) else {
+        return Ok(());
+    };
+    if changes.iter().any(|change| changes_key(table, change)) {
         return Err(
             Failure::unsupported("changing the key of a row of a subscribed table")
                 .with_hint("Insert a new row, and delete the old one."),
         );
     }
-    let mut columns = subscribed.map_or_else(|| table.kept().collect(), |_| shared_columns(table));
+    let mut columns = shared_columns(table);
     columns.retain(|at| !table.is_key(*at));
     for steps in steps(changes, &columns) {
         for steps in steps.chunks(PAGE_ROWS) {
-            match subscribed {
-                Some(subscribed) => {
-                    let row = |step| queued(context, command, (table, subscribed), step);
-                    put(
-                        context,
-                        command,
-                        budget::scope(|| steps.iter().map(row).collect())?,
-                    )
-                    .await?;
-                }
-                None => stamp(context, command, table, steps).await?,
-            }
+            let row = |step| queued(context, command, statement, (table, subscribed), step);
+            put(
+                context,
+                command,
+                budget::scope(|| steps.iter().map(row).collect())?,
+            )
+            .await?;
         }
     }
     Ok(())
@@ -286,6 +310,7 @@ pub fn as_text(value: &Value) -> serde_json::Value {
 fn queued(
     context: &StatementContext,
     command: &Command,
+    statement: CommandNumber,
     (table, subscribed): (&Collection, &Subscribed),
     step: &Step<'_>,
 ) -> Result<RowWrite> {
@@ -307,7 +332,7 @@ fn queued(
             edit,
             trigger: command.transaction.deferred.firing.borrow().clone(),
         },
-        statement: Some(command.transaction_ref.command),
+        statement: Some(statement),
     };
     let data = to_json(&write).into_bytes();
     if data.len() > CHANGE_BYTES_MAX {

@@ -23,7 +23,7 @@ use super::{are_fired, call, invocation};
 use crate::execute::read;
 use crate::transaction::{Command, StatementContext};
 use crate::write::tracked::{decided, lock_read};
-use crate::write::{Done, Target, check_queries, check_size, staged, unique};
+use crate::write::{Done, Target, check_queries, check_size, staged, sync, unique};
 
 /// The plan of a write that runs row by row, without its input rows.
 pub(in crate::write) struct Write<'a> {
@@ -320,7 +320,7 @@ impl Writer<'_> {
         self.stage(writer, staged).await
     }
 
-    /// Writes one row, its unique entries and its versions.
+    /// Writes one row, its unique entries, its versions and its entry in the outbox.
     async fn stage(&mut self, context: &StatementContext, staged: Staged) -> Result<()> {
         let command = context.require_command()?;
         if let Some(checks) = self.plan.checks {
@@ -340,6 +340,14 @@ impl Writer<'_> {
         Box::pin(crate::write::history::record(
             context,
             command,
+            &self.plan.target.collection,
+            &staged.changes,
+        ))
+        .await?;
+        Box::pin(sync::add_to_outbox(
+            context,
+            command,
+            self.command.transaction_ref.command,
             &self.plan.target.collection,
             &staged.changes,
         ))
