@@ -284,7 +284,18 @@ impl Replica {
         }
     }
 
-    fn is_counter(&self, table: &str, column: &str) -> bool {
+    /// Lists every row of the copy in the next [`Effects::changed`], for a host that must write its rows again.
+    pub fn mark_all_changed(&mut self) {
+        for (name, table) in &self.tables {
+            for (key, row) in &table.rows {
+                self.changed
+                    .insert((name.clone(), key.clone()), row.key.clone());
+            }
+        }
+    }
+
+    /// Whether the server's schema lists the column as a counter.
+    pub fn is_counter(&self, table: &str, column: &str) -> bool {
         self.schema(table)
             .is_some_and(|schema| schema.counters.iter().any(|name| name == column))
     }

@@ -4,7 +4,7 @@ use serde_json::json;
 use tokio_postgres::Client;
 
 use crate::http::request;
-use crate::server::{Folder, Server, Start};
+use crate::server::{Folder, HANG_MAX, Server, Start};
 use crate::streams::texts;
 
 const TABLES: &str = "CREATE TABLE boxes (id int PRIMARY KEY, place int UNIQUE, items int DEFAULT 0, label text); \
@@ -35,6 +35,12 @@ async fn value(client: &Client, sql: &str) -> String {
         .remove(0)
         .remove(0)
         .unwrap_or_default()
+}
+
+/// Repeats a query until it returns `expected`.
+async fn wait_for(client: &Client, sql: &str, expected: &str) {
+    let reached = async { while value(client, sql).await != expected {} };
+    tokio::time::timeout(HANG_MAX, reached).await.expect(sql);
 }
 
 /// The server, and a replica that is offline.
@@ -223,4 +229,20 @@ async fn the_writes_of_a_routine_follow_those_of_its_statement() {
     let done = texts(&replica, ROWS).await;
     exchange(&replica).await;
     assert_eq!(texts(&server, ROWS).await, done);
+}
+
+#[tokio::test]
+async fn a_column_that_is_added_again_gets_its_values_back() {
+    let folder = Folder::new("sync-column");
+    let [(_home, server), (_away, replica)] = pair(&folder).await;
+    for transaction in [
+        "INSERT INTO boxes VALUES (1, 1, 100), (2, 2, 200)",
+        "ALTER TABLE boxes DROP items, ADD items int DEFAULT 0; UPDATE boxes SET items = items + 1 WHERE id = 1",
+    ] {
+        run(&replica, transaction).await;
+        exchange(&replica).await;
+    }
+    let sum = "SELECT sum(items) FROM boxes";
+    assert_eq!(value(&server, sum).await, "301");
+    wait_for(&replica, sum, "301").await;
 }

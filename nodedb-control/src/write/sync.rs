@@ -3,6 +3,7 @@
 //! In a synced table it stamps the changed fields with the present time. A push replaces these stamps afterwards for the
 //! fields that it has set. In a subscribed table it adds the write to the outbox.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -37,6 +38,9 @@ pub struct LocalWrite {
     /// The number of the writing statement within its transaction.
     #[serde(default)]
     pub statement: Option<u32>,
+    /// What an update has added to each integer column. Only the server's schema says which of them are counters.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub differences: BTreeMap<String, i64>,
 }
 
 /// A guard that is held while a trigger runs. Writes that enter the sync outbox during that time are marked as made by the
@@ -104,6 +108,8 @@ pub async fn lock(context: &StatementContext, table: &Collection, key: &[u8]) ->
 struct Step<'a> {
     op: Op,
     row: &'a Watched,
+    /// The row before an update.
+    old: Option<&'a Watched>,
     /// The positions of the columns that have a new value.
     columns: Vec<usize>,
 }
@@ -123,6 +129,7 @@ fn steps<'a>(changes: &'a [Change], columns: &[usize]) -> [Vec<Step<'a>>; 2] {
                 others.extend((!columns.is_empty()).then_some(Step {
                     op: Op::Update,
                     row,
+                    old: Some(old),
                     columns,
                 }));
             }
@@ -130,11 +137,13 @@ fn steps<'a>(changes: &'a [Change], columns: &[usize]) -> [Vec<Step<'a>>; 2] {
                 deletions.extend(old.iter().map(|row| Step {
                     op: Op::Delete,
                     row,
+                    old: None,
                     columns: Vec::new(),
                 }));
                 others.extend(new.iter().map(|row| Step {
                     op: Op::Insert,
                     row,
+                    old: None,
                     columns: columns.to_vec(),
                 }));
             }
@@ -307,6 +316,17 @@ pub fn as_text(value: &Value) -> serde_json::Value {
     (!value.is_null()).then(|| formatted(value)).into()
 }
 
+/// Returns `new - old` for integers. An old NULL counts as 0.
+fn difference(old: &Value, new: &Value) -> Option<i64> {
+    let integer = |value: &Value| match value {
+        Value::Int2(number) => Some(i64::from(*number)),
+        Value::Int4(number) => Some(i64::from(*number)),
+        Value::Int8(number) => Some(*number),
+        _ => None,
+    };
+    integer(new)?.checked_sub(integer(old).unwrap_or(0))
+}
+
 fn queued(
     context: &StatementContext,
     command: &Command,
@@ -325,6 +345,10 @@ fn queued(
         set: step.columns.iter().filter(is_given).map(member).collect(),
         add: Default::default(),
     };
+    let added = |at: &usize| {
+        let amount = difference(&step.old?.values[*at], &values[*at])?;
+        Some((table.columns[*at].name.clone(), amount))
+    };
     let write = LocalWrite {
         write: Write {
             table: subscribed.remote.clone(),
@@ -333,6 +357,7 @@ fn queued(
             trigger: command.transaction.deferred.firing.borrow().clone(),
         },
         statement: Some(statement),
+        differences: step.columns.iter().filter_map(added).collect(),
     };
     let data = to_json(&write).into_bytes();
     if data.len() > CHANGE_BYTES_MAX {

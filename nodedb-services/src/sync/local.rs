@@ -35,6 +35,8 @@ use super::{change, column, failure_of, has_key, next_command};
 const VALUES_AT_A_TIME: usize = 256;
 /// The name of the record of [`Local::blocked`], which is not one of the replica's.
 const BLOCKED: &str = "!";
+/// The name of the record of [`layout_of`] the tables when their rows were last complete.
+const LAYOUT: &str = "#";
 /// With more blocked rows the subscription fails.
 const BLOCKED_MAX: usize = 1024;
 const SAVEPOINT: &str = "\0sync";
@@ -49,6 +51,29 @@ pub(super) fn tables_of(worker: &Worker, id: CollectionId) -> Vec<Arc<Collection
 
 fn subscribed(table: &Collection) -> impl Iterator<Item = &Subscribed> {
     table.properties.subscribed.iter()
+}
+
+/// Describes which local columns hold the server's columns. A column that is dropped and added again has a new position.
+fn layout_of(tables: &[Arc<Collection>]) -> String {
+    let mut columns = BTreeSet::new();
+    for table in tables {
+        for at in shared_columns(table) {
+            columns.insert((table.first_id().0, at, &table.columns[at].name));
+        }
+    }
+    to_json(&columns)
+}
+
+/// Returns a write of the outbox with its counters as additions. The replica cannot compute these from its copy,
+/// because a new local column has other values until it is filled.
+fn with_additions(replica: &Replica, mut local: LocalWrite) -> LocalWrite {
+    for (name, amount) in std::mem::take(&mut local.differences) {
+        if replica.is_counter(&local.write.table, &name) {
+            local.write.edit.set.remove(&name);
+            local.write.edit.add.insert(name, amount);
+        }
+    }
+    local
 }
 
 /// Orders the writes of one statement. Its cascades have run after all of its own writes, and so must those of the server.
@@ -75,6 +100,8 @@ pub(super) struct Local {
     blocked: Vec<(String, Object)>,
     /// The most recent error from a local constraint that refused a synced row.
     pub problem: Option<Failure>,
+    /// Whether local columns were added, dropped or renamed since all rows were last written.
+    has_new_layout: bool,
 }
 
 impl Local {
@@ -110,6 +137,10 @@ impl Local {
         let blocked = blocked
             .map_err(|_| system::corrupt("sys.sync"))?
             .unwrap_or_default();
+        let layout = records.extract_if(.., |(name, _)| name == LAYOUT).last();
+        let has_new_layout = layout
+            .as_ref()
+            .is_some_and(|(_, stored)| *stored != layout_of(&tables));
         let replica = match records.is_empty() {
             true => Replica::new(&format!(
                 "{:032x}",
@@ -124,6 +155,7 @@ impl Local {
             replica: replica.map_err(failure_of)?,
             blocked,
             problem: None,
+            has_new_layout,
         };
         for name in Vec::from_iter(local.replica.subscriptions().map(|own| own.table.clone())) {
             if local.table(&name).is_none() {
@@ -150,7 +182,27 @@ impl Local {
             });
         }
         local.change(|_| ()).await?;
+        if layout.is_none() {
+            local.store_layout().await?;
+        }
         Ok(local)
+    }
+
+    async fn store_layout(&mut self) -> Result<()> {
+        self.begin()?;
+        let record = (LAYOUT.to_owned(), Some(layout_of(&self.tables)));
+        self.store(vec![record]).await?;
+        self.session.commit_block().await
+    }
+
+    /// Writes all rows again if the local columns have changed. A pull does not notice that if their names are the same.
+    /// Call it after a pull, so that the replica has the values of all columns.
+    pub async fn fill_new_columns(&mut self) -> Result<()> {
+        if std::mem::take(&mut self.has_new_layout) {
+            self.change_rows(Replica::mark_all_changed).await?;
+            self.store_layout().await?;
+        }
+        Ok(())
     }
 
     fn table(&self, remote: &str) -> Option<Arc<Collection>> {
@@ -324,7 +376,7 @@ impl Local {
             after.clone_from(&last.key);
             for entry in entries {
                 let own = transactions.entry(entry.commit).or_default();
-                own.push((entry.parse::<LocalWrite>()?, entry.time_us));
+                own.push((with_additions(&self.replica, entry.parse()?), entry.time_us));
                 rows.push(sync::delete(entry.key)?);
             }
             self.put(rows).await?;

@@ -351,6 +351,7 @@ async fn follow(
             }
         };
         if is_synced {
+            local.fill_new_columns().await?;
             running.update(|status| {
                 (status.synced_us, status.last_error) = (
                     Some(now_us as i64),
