@@ -246,3 +246,20 @@ async fn a_column_that_is_added_again_gets_its_values_back() {
     assert_eq!(value(&server, sum).await, "301");
     wait_for(&replica, sum, "301").await;
 }
+
+#[tokio::test]
+async fn a_referential_action_of_retention_is_sent() {
+    let folder = Folder::new("sync-retention");
+    let [(_home, server), (_away, replica)] = pair(&folder).await;
+    for transaction in [
+        "CREATE TABLE places (id int PRIMARY KEY, seen timestamptz) WITH (engine = 'timeseries', time_column = 'seen')",
+        "ALTER TABLE boxes ADD FOREIGN KEY (place) REFERENCES places ON DELETE SET NULL",
+        "INSERT INTO places VALUES (1, '2000-01-01'); INSERT INTO boxes VALUES (1, 1)",
+        "ALTER TABLE places SET (retention = '1 second')",
+    ] {
+        run(&replica, transaction).await;
+    }
+    wait_for(&replica, "SELECT count(*) FROM places", "0").await;
+    exchange(&replica).await;
+    assert_eq!(value(&server, ROWS).await, "(1,,0,)");
+}

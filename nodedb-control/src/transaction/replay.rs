@@ -19,6 +19,8 @@ pub struct Replay {
     /// The id of the sync replica whose changes are being applied. That replica also counts as the writer of rows that
     /// cascades and triggers change.
     pub replica: RefCell<Option<String>>,
+    /// Whether the transaction belongs to a subscription, and writes the rows that it has pulled.
+    pub is_pull: Cell<bool>,
     pub is_relaxed: Cell<bool>,
     postponed: RefCell<BTreeMap<Entry, Steps>>,
 }

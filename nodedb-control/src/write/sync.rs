@@ -16,7 +16,7 @@ use nodedb_sync::merge::Stamps;
 use nodedb_sync::{CHANGE_BYTES_MAX, Edit, Op, Trigger, Write, to_json};
 use nodedb_types::limits::SYNC_KEYS_MAX;
 use nodedb_types::properties::Subscribed;
-use nodedb_types::{ActorId, Collection, Failure, Result, SqlState, Value, budget};
+use nodedb_types::{Collection, Failure, Result, SqlState, Value, budget};
 use serde::{Deserialize, Serialize};
 
 use super::row_locks::lock_rows;
@@ -74,7 +74,8 @@ impl Drop for Firing {
 /// Whether the write applies rows that a sync subscription has pulled from its server. Such rows have already passed that
 /// server's foreign key checks.
 pub(super) fn is_pulled(context: &StatementContext, table: &Collection) -> bool {
-    context.actor == ActorId::SYSTEM && table.properties.subscribed.is_some()
+    let is_pull = |command: &Command| command.transaction.deferred.replay.is_pull.get();
+    table.properties.subscribed.is_some() && context.command.as_ref().is_some_and(is_pull)
 }
 
 /// Writes rows to the system table `sys.sync`. No two of `rows` may have the same key.

@@ -272,7 +272,11 @@ impl Local {
             is_read_only: Some(false),
             ..Modes::default()
         };
-        self.session.begin_block(modes)
+        self.session.begin_block(modes)?;
+        let context = next_command(&self.session);
+        let transaction = &context.require_command()?.transaction;
+        transaction.deferred.replay.is_pull.set(true);
+        Ok(())
     }
 
     /// Runs `call` on the sync replica, and stores the resulting changes to the replica's own state. `call` must not change
