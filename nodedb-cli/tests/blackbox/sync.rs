@@ -263,3 +263,27 @@ async fn a_referential_action_of_retention_is_sent() {
     exchange(&replica).await;
     assert_eq!(value(&server, ROWS).await, "(1,,0,)");
 }
+
+#[tokio::test]
+async fn a_lost_value_is_no_refusal_if_a_trigger_skips_its_update() {
+    let folder = Folder::new("sync-skipped");
+    let [(_home, server), (_away, replica)] = pair(&folder).await;
+    run(&replica, "INSERT INTO boxes (id, label) VALUES (1, 'a')").await;
+    exchange(&replica).await;
+    run(&replica, "ALTER SUBSCRIPTION s DISABLE").await;
+    run(
+        &replica,
+        "UPDATE boxes SET label = 'b'; INSERT INTO boxes VALUES (2)",
+    )
+    .await;
+    for transaction in [
+        "CREATE FUNCTION skipped() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'",
+        "CREATE TRIGGER skipped BEFORE UPDATE ON boxes FOR EACH ROW WHEN (OLD.label = NEW.label) \
+            EXECUTE FUNCTION skipped()",
+        "UPDATE boxes SET label = 'c'",
+    ] {
+        run(&server, transaction).await;
+    }
+    exchange(&replica).await;
+    assert_eq!(value(&server, "SELECT count(*) FROM boxes").await, "2");
+}

@@ -284,7 +284,14 @@ pub(super) async fn merge_change(
             .map(|(at, value)| Ok((*at, hash_of(value)?)))
             .collect::<Result<_>>()?,
     };
-    let Decided { op, won, lost } = typed.decide(action, &stored.unwrap_or_default(), &own);
+    let stored = stored.unwrap_or_default();
+    let Decided { op, won, lost } = typed.decide(action, &stored, &own);
+    // A trigger may skip an update that changes nothing, such as one whose values have all lost. Under row policies
+    // that cannot be told from a hidden row.
+    let may_be_skipped = op == Some(Op::Update)
+        && !is_guarded
+        && typed.add.is_empty()
+        && typed.set.iter().all(|(at, value)| *value == stored[*at]);
     let mut rows = lost
         .into_iter()
         .map(|lost| conflict(session, &typed, lost))
@@ -295,7 +302,7 @@ pub(super) async fn merge_change(
             .await?
             .tag
             .clone();
-        if !matches!(tag, Tag::Changed(_, 1..)) {
+        if !may_be_skipped && !matches!(tag, Tag::Changed(_, 1..)) {
             return Err(typed.no_row());
         }
         // The statement has stamped all that it changed with the present time, which stays right for what triggers did.
