@@ -287,3 +287,13 @@ async fn a_lost_value_is_no_refusal_if_a_trigger_skips_its_update() {
     exchange(&replica).await;
     assert_eq!(value(&server, "SELECT count(*) FROM boxes").await, "2");
 }
+
+#[tokio::test]
+async fn a_row_that_fails_locally_does_not_stop_the_others() {
+    let folder = Folder::new("sync-failing");
+    let [(_home, server), (_away, replica)] = pair(&folder).await;
+    run(&replica, "ALTER TABLE boxes ADD CHECK (10 / place > 0)").await;
+    run(&server, "INSERT INTO boxes VALUES (1, 0), (2, 1)").await;
+    run(&replica, "ALTER SUBSCRIPTION s ENABLE").await;
+    wait_for(&replica, "SELECT sum(id) FROM boxes", "2").await;
+}

@@ -517,11 +517,13 @@ impl Local {
         Ok(())
     }
 
-    /// Writes all rows, or returns the violation of a constraint.
+    /// Writes all rows, or returns the failure of a constraint or of a value that does not fit the local table.
     async fn try_upsert(&mut self, table: &Collection, rows: &[Object]) -> Result<Option<Failure>> {
         self.session.savepoint(SAVEPOINT)?;
         let violation = match self.upsert(table, rows).await {
-            Err(failure) if !failure.sqlstate().starts_with("23") => return Err(failure),
+            Err(failure) if !matches!(failure.sqlstate().get(..2), Some("22" | "23")) => {
+                return Err(failure);
+            }
             written => written.err(),
         };
         if violation.is_some() {
