@@ -297,3 +297,16 @@ async fn a_row_that_fails_locally_does_not_stop_the_others() {
     run(&replica, "ALTER SUBSCRIPTION s ENABLE").await;
     wait_for(&replica, "SELECT sum(id) FROM boxes", "2").await;
 }
+
+#[tokio::test]
+async fn a_null_does_not_become_the_default_of_its_domain() {
+    let folder = Folder::new("sync-domain");
+    let [(_home, server), (_away, replica)] = pair(&folder).await;
+    for node in [&server, &replica] {
+        run(node, "CREATE DOMAIN grade AS int DEFAULT 7").await;
+        run(node, "ALTER TABLE boxes ADD grade grade").await;
+    }
+    run(&replica, "INSERT INTO boxes (id, grade) VALUES (1, NULL)").await;
+    exchange(&replica).await;
+    assert_eq!(value(&server, "SELECT grade FROM boxes").await, "");
+}

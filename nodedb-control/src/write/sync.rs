@@ -16,7 +16,7 @@ use nodedb_sync::merge::Stamps;
 use nodedb_sync::{CHANGE_BYTES_MAX, Edit, Op, Trigger, Write, to_json};
 use nodedb_types::limits::SYNC_KEYS_MAX;
 use nodedb_types::properties::Subscribed;
-use nodedb_types::{Collection, Failure, Result, SqlState, Value, budget};
+use nodedb_types::{Collection, Column, Failure, Result, SqlState, Value, budget};
 use serde::{Deserialize, Serialize};
 
 use super::row_locks::lock_rows;
@@ -328,6 +328,17 @@ fn difference(old: &Value, new: &Value) -> Option<i64> {
     integer(new)?.checked_sub(integer(old).unwrap_or(0))
 }
 
+/// Whether a column has a default of its own or from its domain.
+fn has_default(command: &Command, column: &Column) -> bool {
+    let of_domain = |id| {
+        let catalog = command.transaction.catalog();
+        let domain = |id| catalog.type_by_id(id).and_then(|own| own.as_domain());
+        let mut chain = std::iter::successors(domain(id), |outer| domain(outer.base.domain?));
+        chain.any(|own| own.default.is_some())
+    };
+    column.default.is_some() || column.domain.is_some_and(of_domain)
+}
+
 fn queued(
     context: &StatementContext,
     command: &Command,
@@ -339,7 +350,9 @@ fn queued(
     let member = |at: &usize| (table.columns[*at].name.clone(), as_text(&values[*at]));
     // The server computes a column that has neither a value nor a default here.
     let is_given = |at: &&usize| {
-        step.op != Op::Insert || !values[**at].is_null() || table.columns[**at].default.is_some()
+        step.op != Op::Insert
+            || !values[**at].is_null()
+            || has_default(command, &table.columns[**at])
     };
     let edit = Edit {
         op: step.op,
