@@ -297,3 +297,20 @@ async fn a_live_query_follows_its_rows() {
     let failure = next(&mut live).await.unwrap_err();
     assert_eq!(failure.code(), SqlState::UndefinedTable);
 }
+
+#[tokio::test]
+async fn a_put_leaves_out_hidden_and_generated_columns() {
+    let folder = Folder::new("sdk-put");
+    let statements = [
+        "CREATE TABLE t (id INT PRIMARY KEY, v TEXT, gone INT, loud TEXT GENERATED ALWAYS AS (upper(v)) STORED)",
+        "ALTER TABLE t DROP gone",
+        "CREATE INDEX ON t (lower(v))",
+    ];
+    let (_server, client) = start(&folder, &statements).await;
+    for text in ["a", "b"] {
+        let row = vec![("id", Value::Int4(1)), ("v", text.into())];
+        assert_eq!(client.put("t", vec![row]).await.unwrap(), 1);
+    }
+    let found = rows(&client, Query::over("t")).await.unwrap();
+    assert_eq!(found[0].get("loud"), Some(&Value::from("B")));
+}

@@ -350,11 +350,11 @@ impl Builder {
             value: Expr::CompoundIdentifier(vec![Ident::new("excluded"), name(&c.name)]),
         };
         let assignments: Vec<_> = collection
-            .columns
-            .iter()
-            .enumerate()
-            .filter(|(at, c)| !collection.is_key(*at) && c.identity != Some(Identity::Always))
-            .map(|(_, column)| assign(column))
+            .kept()
+            .filter(|at| !collection.is_key(*at))
+            .map(|at| &collection.columns[at])
+            .filter(|c| !c.is_generated && c.identity != Some(Identity::Always))
+            .map(assign)
             .collect();
         let action = if assignments.is_empty() {
             OnConflictAction::DoNothing
