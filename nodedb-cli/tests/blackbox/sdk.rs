@@ -314,3 +314,13 @@ async fn a_put_leaves_out_hidden_and_generated_columns() {
     let found = rows(&client, Query::over("t")).await.unwrap();
     assert_eq!(found[0].get("loud"), Some(&Value::from("B")));
 }
+
+#[tokio::test]
+async fn a_fraction_is_not_rounded_to_another_key() {
+    let folder = Folder::new("sdk-fraction");
+    let (_server, client) = start(&folder, DOCS).await;
+    let deleted = client.delete("docs", vec![Value::Float8(1.6)]).await;
+    assert_eq!(deleted.unwrap_err().sqlstate(), "22P02");
+    let deleted = client.delete("docs", vec![Value::Float8(2.0)]).await;
+    assert_eq!(deleted.unwrap(), 1);
+}

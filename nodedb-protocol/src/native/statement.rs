@@ -95,7 +95,28 @@ fn fit_one(value: Value, data_type: &DataType) -> Result<Value> {
                 .map(*element, |item| fit_one(item, &(*element).into()))
                 .map(Value::Array)
         }
+        // The parameter may be compared, and a rounded value would select other rows.
+        value
+            if matches!(data_type, DataType::Int2 | DataType::Int4 | DataType::Int8)
+                && has_fraction(&value) =>
+        {
+            let message = format!(
+                "a parameter of type {} cannot have a fraction",
+                data_type.name()
+            );
+            Err(Failure::new(SqlState::InvalidTextRepresentation, message)
+                .with_hint("Round the value, or cast the parameter to numeric."))
+        }
         value => value.coerce(data_type),
+    }
+}
+
+fn has_fraction(value: &Value) -> bool {
+    match value {
+        Value::Float4(number) => number.fract().abs() > 0.0,
+        Value::Float8(number) => number.fract().abs() > 0.0,
+        Value::Numeric(number) => number.round(0).is_ok_and(|whole| whole != *number),
+        _ => false,
     }
 }
 
