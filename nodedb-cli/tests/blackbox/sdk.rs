@@ -324,3 +324,22 @@ async fn a_fraction_is_not_rounded_to_another_key() {
     let deleted = client.delete("docs", vec![Value::Float8(2.0)]).await;
     assert_eq!(deleted.unwrap(), 1);
 }
+
+#[tokio::test]
+async fn late_cancels_do_not_displace_that_of_a_waiting_request() {
+    let folder = Folder::new("sdk-cancels");
+    let (_server, client) = start(&folder, DOCS).await;
+    for _ in 0..100 {
+        let answer = client.sql("SELECT 1", &[]).await.unwrap();
+        let canceller = answer.canceller();
+        answer.collect().await.unwrap();
+        canceller.cancel();
+    }
+    let mut endless = client.sql("LIVE SELECT id FROM docs", &[]).await.unwrap();
+    endless.next().await.unwrap();
+    let waiting = client.sql("DELETE FROM docs", &[]).await.unwrap();
+    waiting.canceller().cancel();
+    drop(endless);
+    let failure = waiting.collect().await.unwrap_err();
+    assert_eq!(failure.code(), SqlState::QueryCanceled);
+}

@@ -12,7 +12,7 @@ mod schema;
 mod statement;
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -126,7 +126,8 @@ struct Cancelled {
     running: Cell<u32>,
     /// The client has stopped the request that runs.
     was_stopped: Cell<bool>,
-    waiting: RefCell<HashSet<u32>>,
+    /// The requests in the queue, and whether the client has cancelled each.
+    waiting: RefCell<HashMap<u32, bool>>,
 }
 
 /// A request that waits for its turn.
@@ -221,7 +222,7 @@ impl Connection {
                 idle.set(false);
                 cancelled.running.set(number);
                 cancelled.was_stopped.set(false);
-                let was_cancelled = cancelled.waiting.borrow_mut().remove(&number);
+                let was_cancelled = cancelled.waiting.borrow_mut().remove(&number) == Some(true);
                 let decoded = decoded.and_then(|decoded| {
                     (!was_cancelled)
                         .then_some(decoded)
@@ -658,6 +659,7 @@ async fn read_requests(
                     number: header.request,
                     decoded,
                 };
+                cancelled.waiting.borrow_mut().insert(header.request, false);
                 requests.send(queued).await.map_err(|_| End::Gone)?;
             }
             Kind::Data => {
@@ -674,9 +676,9 @@ async fn read_requests(
             }
             Kind::Cancel => {
                 let mut waiting = cancelled.waiting.borrow_mut();
-                // A cancel for what is over already is kept for nobody.
-                if waiting.len() < AHEAD_MAX {
-                    waiting.insert(header.request);
+                // A cancel for what is over already has no effect.
+                if let Some(is_cancelled) = waiting.get_mut(&header.request) {
+                    *is_cancelled = true;
                 }
             }
             _ => {
