@@ -139,7 +139,7 @@ impl Render {
         match self.seen.as_ref().map_or(Ok(true), |seen| seen.holds(row)) {
             Ok(true) => self.row(row).map(Some),
             // A policy that fails for a row does not allow it, and its message could quote the row's values.
-            Err(failure) if !failure.code().code().starts_with("22") => Err(failure),
+            Err(failure) if !failure.is_of_tested_row() => Err(failure),
             Ok(false) | Err(_) => Ok(None),
         }
     }
