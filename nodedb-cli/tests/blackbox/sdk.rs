@@ -343,3 +343,23 @@ async fn late_cancels_do_not_displace_that_of_a_waiting_request() {
     let failure = waiting.collect().await.unwrap_err();
     assert_eq!(failure.code(), SqlState::QueryCanceled);
 }
+
+#[tokio::test]
+async fn a_live_query_follows_the_labels_of_its_constants() {
+    let folder = Folder::new("sdk-labels");
+    let statements = [
+        "CREATE TYPE mood AS ENUM ('calm')",
+        "CREATE TABLE t AS SELECT 1 AS n",
+    ];
+    let (_server, client) = start(&folder, &statements).await;
+    let sql = "LIVE SELECT (enum_range(NULL::mood))[n]::text FROM t";
+    let mut live = client.live(sql, &[]).await.unwrap();
+    live.next().await.unwrap();
+    let rename = "ALTER TYPE mood RENAME VALUE 'calm' TO 'glad'";
+    client.execute(rename, &[]).await.unwrap();
+    let update = tokio::time::timeout(WAIT, live.next()).await;
+    let update = update.expect("an update").unwrap();
+    assert!(
+        matches!(&update[..], [Change::Change { row, .. }] if row.values()[0] == "glad".into())
+    );
+}

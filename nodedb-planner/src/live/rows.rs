@@ -171,6 +171,7 @@ impl RowQuery {
         let (mine, theirs) = (&self.chain.scan, &other.chain.scan);
         let same_extra = |(a, b): (&Extra, &Extra)| a.is_equivalent(b);
         let is_builtin = |data_type: &DataType| !data_type.needs_definition();
+        let has_user_type = |e: &Expr| e.any(|part| !is_builtin(&part.data_type()));
         Arc::ptr_eq(&mine.collection, &theirs.collection)
             && self.chain.conjuncts == other.chain.conjuncts
             && self.chain.meaning == other.chain.meaning
@@ -179,6 +180,7 @@ impl RowQuery {
             && mine.extras.iter().zip(&theirs.extras).all(same_extra)
             // The label of an enum may have been renamed.
             && self.types.iter().all(|(_, data_type)| is_builtin(data_type))
+            && !self.shown.iter().chain(&self.conditions).any(has_user_type)
     }
 
     /// Tests which of the stored `rows` belong to the live query's result. Do not show its errors to the client: they may
